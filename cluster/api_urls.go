@@ -40,7 +40,8 @@ func (u *apiURLs) get(id string) string {
 	return ""
 }
 
-// runAPIURLPoller keeps n.apiURLs current. A member that does not respond keeps its URL.
+// runAPIURLPoller keeps n.apiURLs current. It periodically asks the other members for the URLs of
+// their APIs. If a member does not respond, the URL that it last reported stays.
 func (n *Node) runAPIURLPoller() {
 	for range ticks(n.ctx, apiURLPollInterval) {
 		others := n.Members.listOthers()

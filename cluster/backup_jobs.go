@@ -1,7 +1,9 @@
 package cluster
 
-// A BackupJob is what one node knows of a program that saves backups through it. A job may use
-// several nodes, so the latest time of all nodes counts. Times are in Unix nanoseconds, or 0.
+// A BackupJob holds the times at which a backup program, which saves backups through this node's
+// API, has succeeded, or has started or failed to copy a backup elsewhere. The program may use a
+// different node each time, so a reader must combine the values of all nodes, and take the latest
+// times. Times are in Unix nanoseconds, or 0.
 type BackupJob struct {
 	CopyStartedAt int64 `cbor:"1,keyasint,omitempty"` // of a copy whose outcome is unknown
 	CopyFailedAt  int64 `cbor:"2,keyasint,omitempty"` // 0 after a success through this node

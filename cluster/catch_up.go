@@ -73,8 +73,9 @@ func (n *Node) TryCatchUp(ctx context.Context) bool {
 	return n.catchUps.wait(ctx, n.catchUpRound) && !n.freshness.last().Before(start)
 }
 
-// catchUpRound calls CatchUp, and repeats the call if it times out or meets a change of leader. A
-// round therefore lasts as long as the leader hangs or this node is far behind, and no longer.
+// catchUpRound calls [Node.CatchUp], which waits until this node has applied all committed entries.
+// If the call times out, or the leader changes meanwhile, catchUpRound repeats it. It returns after
+// a success, or after a quick failure without a change of leader.
 func (n *Node) catchUpRound() {
 	for {
 		start, leader := time.Now(), n.Leader()
@@ -92,16 +93,19 @@ func (n *Node) catchUpRound() {
 	}
 }
 
-// A catchUpQueue lets callers share rounds of catching up, which run one after another. A round
-// that is already running may miss a change that a caller has seen, so callers wait for the next.
+// A catchUpQueue lets many callers share one attempt to catch up with the leader, called a round.
+// Only one round runs at a time. A round that began before a caller arrived may miss a write that
+// was committed in between, so each caller waits for the next round to start and finish.
 type catchUpQueue struct {
 	mu           sync.Mutex    // guards the fields below
 	runningSince time.Time     // when the current round began; zero if none is running
 	nextDone     chan struct{} // closed when the next round ends; nil if no caller has asked for one
 }
 
-// wait waits for the next call of round to return, and reports whether it has. Disks and sockets can
-// block a round beyond its deadline, so wait enforces tryCatchUpTimeout itself.
+// wait requests a new call of round, which it shares with other waiting callers, and reports
+// whether that call has returned. A disk or socket can block a round beyond its deadline, so wait
+// itself gives up after tryCatchUpTimeout, or when ctx is done. It does not wait at all if the
+// current round has already run for that long.
 func (q *catchUpQueue) wait(ctx context.Context, round func()) bool {
 	q.mu.Lock()
 	if q.runningSince.IsZero() {

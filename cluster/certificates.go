@@ -28,18 +28,22 @@ import (
 	"authd/state/nodes"
 )
 
-// CAFileName is the name of the file in which a node keeps a copy of the sealed CA, in its data
-// directory. A node whose state lacks the current one needs it to catch up.
+// CAFileName is the name of the file, in a node's data directory, that holds a copy of the
+// cluster's CA, with its private key encrypted. A node needs the CA to issue its own certificate,
+// and that certificate to connect to its peers. With this file, it can connect and catch up even if
+// the CA in its replicated state is missing or cannot be decrypted.
 const CAFileName = "authority.pem"
 
-// kekPollInterval is how often a node without a certificate checks whether its KEK has arrived.
+// kekPollInterval is how often a node without a certificate checks whether the key-encryption key
+// (KEK) has become available. The node needs the KEK to decrypt the CA's key, with which it issues
+// its certificate.
 const kekPollInterval = time.Second
 
 // Certificates issues and renews this node's certificate. It is safe for concurrent use.
 //
-// The certificate's key exists only in memory, and the CA's key is sealed under the KEK, so a disk
-// without the KEK holds no credential. Until a node can unseal the CA, it trusts no peer, and
-// presents a self-signed placeholder.
+// The certificate's key exists only in memory, and the CA's key is sealed (encrypted) with the
+// key-encryption key (KEK), so a disk without the KEK holds no credential. Until a node can unseal
+// the CA, it trusts no peer, and presents a self-signed placeholder.
 type Certificates struct {
 	config *Config
 	state  func() state.State
@@ -70,8 +74,8 @@ func (c *Certificates) roots() *x509.CertPool {
 	return roots
 }
 
-// tlsConfig returns the configuration for both ends of a peer connection. The transport replaces
-// its empty pool with the result of roots.
+// tlsConfig returns the configuration for both ends of a peer connection. Its pool of trusted CAs
+// is empty, because the peer transport fills in the current CA for each connection.
 func (c *Certificates) tlsConfig() *tls.Config {
 	return &tls.Config{
 		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Current(), nil },
@@ -90,8 +94,9 @@ func (c *Certificates) caCertificate() ([]byte, error) {
 	return nil, errors.New("this node has no CA, because it has not received the cluster's data yet")
 }
 
-// savedKEKVersion returns the KEK version that this node needs to connect after a restart, or 0 if
-// that is unknown.
+// savedKEKVersion returns the version of the key-encryption key that encrypts the CA's key in the
+// file [CAFileName], or 0 if that is unknown. After a restart, this node needs that version to
+// issue its certificate and connect to its peers.
 func (c *Certificates) savedKEKVersion() uint16 {
 	return keys.SealingKEKVersion(c.current.Load().savedKey)
 }
@@ -143,8 +148,10 @@ func (c *Certificates) renewIfDue(creds *credentials) error {
 	return nil
 }
 
-// unseal returns the cluster's CA and its key. The state of a node that is new or far behind has no
-// CA, or one under a retired KEK version, so unseal also tries the files.
+// unseal returns the cluster's CA certificate and its decrypted private key. It first tries the CA
+// in the replicated state. But on a node that is new or far behind, the state has no CA, or has one
+// that is encrypted with a retired version of the key-encryption key. So unseal also tries the copy
+// in the data directory, and then the configured CA file.
 func (c *Certificates) unseal() (*x509.Certificate, *ecdsa.PrivateKey, error) {
 	c.config.KEKs.Versions() // reloads a KEK file that was corrected
 	stored := c.state().Nodes().CA()
@@ -185,8 +192,9 @@ func (c *Certificates) saveCA(creds *credentials) error {
 	return nil
 }
 
-// possibleTimes returns the earlier and the later of cluster time and the wall clock, limited to
-// the validity of ca. Either may be the true time, so a certificate must be valid at both.
+// possibleTimes returns the period for which a new certificate must be valid at least. Cluster time
+// and the wall clock may differ, and either may be right, so from is the earlier of the two, and to
+// is the later. If the wall clock is outside the validity of ca, both results are cluster time.
 func (c *Certificates) possibleTimes(ca *x509.Certificate) (from, to time.Time) {
 	now, wall := c.now().Round(0), c.config.Now().Round(0)
 	switch {
@@ -228,8 +236,8 @@ func (c *Certificates) checkRenewal() error {
 	return nil
 }
 
-// runCertificateRenewal refreshes this node's certificate periodically, and when the CA is
-// resealed.
+// runCertificateRenewal refreshes this node's certificate periodically, and when the CA's key is
+// encrypted anew after a rotation of the key-encryption key.
 func (n *Node) runCertificateRenewal() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -308,20 +316,24 @@ func isPlaceholder(c *x509.Certificate, id string) bool {
 	return c.Subject.CommonName == id && c.Issuer.CommonName == id
 }
 
-// NewCA generates a CA for a cluster, and seals its key under the newest version in keks.
+// NewCA generates a CA for a cluster, and encrypts its private key with the newest key-encryption
+// key in keks.
 func NewCA(keks keys.KEKStore, clusterID string) (nodes.CA, error) {
 	return newCA(keks, pkix.Name{CommonName: "authd cluster " + clusterID})
 }
 
-// newCAAfterCompromise is like [NewCA], but records that the older versions in keks were stolen.
-// The certificate carries that fact, because it is in both the state and the recovery file, and
-// neither a restore nor a KEK rotation changes it.
+// newCAAfterCompromise is like [NewCA], for use after a theft of the key-encryption key (KEK). It
+// writes the newest KEK version into the certificate's subject, to say that all older versions were
+// stolen. A restore then rejects backups that the thief could have forged. The certificate is the
+// place for that number because it is in both the state and the recovery file, and neither a
+// restore nor a KEK rotation changes it.
 func newCAAfterCompromise(keks keys.KEKStore, clusterID string) (nodes.CA, error) {
 	version := strconv.Itoa(int(slices.Max(keks.Versions())))
 	return newCA(keks, pkix.Name{CommonName: "authd cluster " + clusterID, SerialNumber: version})
 }
 
-// oldestTrustedKEKVersion returns the version that [newCAAfterCompromise] recorded in ca, or 0.
+// oldestTrustedKEKVersion returns the oldest version of the key-encryption key that is not known to
+// be stolen, which [newCAAfterCompromise] has recorded in ca. It returns 0 if ca records no theft.
 func oldestTrustedKEKVersion(ca nodes.CA) (int, error) {
 	if len(ca.Certificate) == 0 {
 		return 0, nil

@@ -37,13 +37,15 @@ const (
 	maxUnconfirmedDowntime = 24 * time.Hour
 )
 
-// isFarAhead reports whether the time of st is further ahead of now than a cluster would jump on
-// its own.
+// isFarAhead reports whether the time of st is more than maxUnconfirmedDowntime later than now.
+// That is the largest gap by which a cluster moves its time without an operator's confirmation.
 func isFarAhead(st state.State, now time.Time) bool {
 	return st.Time() > now.Add(maxUnconfirmedDowntime).Unix()
 }
 
-// A clusterClock is a node's view of cluster time. It is safe for concurrent use.
+// A clusterClock is a node's view of cluster time, the time on which the nodes agree. Cluster time
+// advances with the monotonic clock, and a majority of the wall clocks only corrects it, so one
+// wrong clock cannot move keys too early. A clusterClock is safe for concurrent use.
 type clusterClock struct {
 	node *Node
 	// jumpBetween returns how far the wall clock jumped between two readings.
@@ -83,8 +85,9 @@ func wallClockJump(from, to time.Time) time.Duration {
 	return to.Round(0).Sub(from.Round(0)) - to.Sub(from)
 }
 
-// read advances c.measured, and returns the wall clock and the measured cluster time. The latter is
-// the wall clock itself if the two are close or the state is empty. The caller must hold c.mu.
+// read adds the time that has elapsed since the last call to c.measured, this node's running count
+// of cluster time. It returns the wall clock and that count. If the two are close, or the state has
+// no time yet, both results are the wall clock. The caller must hold c.mu.
 func (c *clusterClock) read() (wall, measured time.Time) {
 	wall = c.node.config.Now()
 	if !c.lastReading.IsZero() {
@@ -112,8 +115,9 @@ func (c *clusterClock) read() (wall, measured time.Time) {
 	return wall, c.measured
 }
 
-// now returns the best estimate of cluster time. Until the first comparison, that is the wall clock
-// if the cluster would follow it.
+// now returns the best estimate of cluster time. After a restart, the measured time lacks the
+// node's downtime. So until the node has compared clocks with its peers, now returns the wall
+// clock, provided that it is ahead by at most maxUnconfirmedDowntime.
 func (c *clusterClock) now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -141,7 +145,8 @@ func (c *clusterClock) proposalTime() int64 {
 // been off for so long that it waits for [Node.ConfirmTime].
 func (n *Node) Now() time.Time { return n.clock.now() }
 
-// adoptLeaderTime makes the leader's cluster time this node's.
+// adoptLeaderTime sets this node's cluster time to t, which the leader has sent. settled is the
+// leader's report that cluster time has already been brought in line with the wall clocks.
 func (c *clusterClock) adoptLeaderTime(t time.Time, settled bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -178,8 +183,9 @@ func offsetOutside(t, start, end time.Time) time.Duration {
 	return 0
 }
 
-// majorityOffset returns the offset on which a majority of numVoters agrees, and reports whether
-// there is one.
+// majorityOffset looks for a majority of the numVoters voters whose wall clocks are within
+// maxClockSkew of each other. It returns their median offset from cluster time, and reports whether
+// there is such a majority. If there are several, it chooses the offset closest to zero.
 func majorityOffset(samples []clockSample, numVoters int) (offset time.Duration, ok bool) {
 	var offsets []time.Duration
 	for _, s := range samples {
@@ -199,9 +205,10 @@ func majorityOffset(samples []clockSample, numVoters int) (offset time.Duration,
 	return offset, ok
 }
 
-// correct applies the result of a comparison by the leader, and records the issues that it reveals.
-// It returns the time to which the leader must advance cluster time, or the zero time. It also
-// reports whether cluster time then matches a majority of the wall clocks, or is approaching it.
+// correct adjusts the leader's estimate of cluster time to the members' clock readings in samples,
+// and records an issue for clocks that are wrong. It returns the time to which the leader must
+// advance cluster time, or the zero time. It also reports whether cluster time then matches a
+// majority of the wall clocks, or is approaching it.
 func (c *clusterClock) correct(st state.State, samples []clockSample, numVoters int) (jumpTo time.Time, agreed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -270,8 +277,9 @@ func (e clockEstimate) corrected(
 	return e, time.Time{}, true
 }
 
-// skewIssues returns an issue for each sample whose offset differs from want. The argument
-// reference names the clock that has this offset.
+// skewIssues returns an issue for each node whose wall clock differs from a reference clock by more
+// than maxClockSkew. want is the reference clock's offset from cluster time, and reference is its
+// name in the message.
 func skewIssues(samples []clockSample, want time.Duration, reference string) (list []Issue) {
 	for _, s := range samples {
 		if skew := s.offset - want; skew.Abs() > maxClockSkew {
@@ -290,8 +298,10 @@ func skewIssue(id string, skew time.Duration, reference string) Issue {
 	return Issue{Kind: api.IssueClockWrong, Subject: id, Message: message}
 }
 
-// unconfirmedJumpIssue describes clocks that show to at the cluster time from. It omits their time,
-// because a confirmation cannot be undone, and must come from an independent source.
+// unconfirmedJumpIssue returns the issue that the nodes' wall clocks show the time to, while
+// cluster time is from. The message gives the difference, but not the wall clocks' time. An
+// operator might copy that time to confirm the jump, which cannot be undone, and should consult an
+// independent clock instead.
 func unconfirmedJumpIssue(from, to time.Time) Issue {
 	cause := CauseClocksAhead
 	format := "the nodes' clocks are %s ahead of cluster time (%s), and no node has measured that interval. " +

@@ -266,8 +266,10 @@ func (r consistencyReport) split() (agreeing, diverged []string) {
 	return agreeing, diverged
 }
 
-// handleReport records the result of a consistency check. It fences this node if it has diverged,
-// and stops or resumes writes.
+// handleReport records the result of comparing the checksums of all nodes' states. If this node's
+// checksum differs from the majority's, the node fences itself, that is, leaves Raft. If the
+// checksums differ and none has a majority, the recorded result stops writes until a later check
+// finds one.
 func (c *consistencyChecker) handleReport(r consistencyReport) {
 	_, diverged := r.split()
 	if slices.Contains(diverged, c.node.config.ID) {
@@ -302,7 +304,9 @@ func (r consistencyReport) checkMajority() error {
 		"Writes are stopped, but DNS is still served. Start any nodes that are down", r.index, r)
 }
 
-// divergenceReasons describes the other members whose state differs, by [Issue.Subject].
+// divergenceReasons returns an issue for each other member whose state differed from the majority's
+// in the last conclusive comparison of checksums, or a single issue if no checksum had a majority.
+// The map's keys are the values for [Issue.Subject].
 func (c *consistencyChecker) divergenceReasons() map[string]Issue {
 	r := c.lastConclusive()
 	reasons := make(map[string]Issue)
@@ -332,8 +336,9 @@ func (n *Node) checkWritable() error {
 	return n.diskMonitor.checkWritable()
 }
 
-// isConsistencyCheck reports whether the batch contains only checkpoints. Such a batch is accepted
-// even while writes are stopped, because a new check can resume them.
+// isConsistencyCheck reports whether the batch contains only commands that make the nodes compare
+// the checksums of their states. When a failed comparison has stopped writes, the leader still
+// accepts such a batch, because a new comparison can resume them.
 func (b commandBatch) isConsistencyCheck() bool {
 	return !slices.ContainsFunc(b.entries, func(e state.Entry) bool {
 		_, ok := e.Command.(state.CheckConsistency)

@@ -9,10 +9,11 @@ import (
 	"authd/api"
 )
 
-// A SignerContact is what a node has seen of one mail server. It only informs operators: no key
-// waits for it, and no disk holds it. The leader's periodic check of its peers spreads the contacts
-// of the platform's servers. Otherwise a server would seem silent whenever its node dies, until it
-// has found another. Times are in Unix seconds, and 0 means never.
+// A SignerContact records when one mail server last contacted the cluster, and what it reported. It
+// only informs operators: no key rotation waits for it, and it is kept only in memory. The nodes
+// exchange the contacts of the platform's own mail servers during the leader's periodic check of
+// its peers. Otherwise, when a node dies, its mail servers would seem silent until they have found
+// another node. Times are in Unix seconds, and 0 means never.
 type SignerContact struct {
 	TokenID string `cbor:"1,keyasint"`
 	// Address is empty for a token that is limited to a tenant, whose servers all count as one.
@@ -54,7 +55,8 @@ const (
 	signerContactRetention = 7 * 24 * 3600
 )
 
-// signerContacts holds a node's recent contacts. The zero value is ready to use.
+// signerContacts holds what a node knows about recent requests from mail servers. The zero value is
+// ready to use.
 type signerContacts struct {
 	mu       sync.Mutex                  // guards contacts
 	contacts map[[2]string]SignerContact // by token ID and address
@@ -63,7 +65,8 @@ type signerContacts struct {
 // RecordSigner notes a request from a mail server, which [Members.Status] then reports.
 func (n *Node) RecordSigner(c SignerContact) { n.signers.record(c) }
 
-// pollingSigners returns the platform's agents that this node knows of.
+// pollingSigners returns this node's records of the mail servers that poll for changed keys. It
+// omits those whose token is limited to one tenant.
 func (n *Node) pollingSigners() []SignerContact {
 	isOther := func(c SignerContact) bool { return !c.Polls || c.Address == "" }
 	return slices.DeleteFunc(n.signers.list(n.Now().Unix()), isOther)
@@ -104,8 +107,8 @@ const (
 	maxTokenUses = 1000
 )
 
-// tokenUses holds the last use of each token at this node. Like a [SignerContact], that only informs
-// operators. The zero value is ready to use.
+// tokenUses holds the last use of each token at this node. The times are only shown to operators,
+// and are kept only in memory. The zero value is ready to use.
 type tokenUses struct {
 	mu     sync.Mutex       // guards usedAt
 	usedAt map[string]int64 // in Unix seconds, by token ID

@@ -238,8 +238,8 @@ func (n *Node) DiskSpace() DiskSpace {
 	return n.diskMonitor.space
 }
 
-// CanResumeAfterFullDisk reports whether a full disk has fenced the node, and a restart would now
-// succeed: the disk has ample space, and accepts a write.
+// CanResumeAfterFullDisk reports whether a full disk has made the node leave Raft (fenced it), and
+// a restart would now succeed: the disk has ample space, and accepts a write.
 func (n *Node) CanResumeAfterFullDisk() bool {
 	// bbolt does not wrap all of its errors.
 	if cause := n.fence.err(); cause == nil || !strings.Contains(cause.Error(), unix.ENOSPC.Error()) {

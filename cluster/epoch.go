@@ -23,14 +23,17 @@ import (
 // quorum was never lost and there are now two clusters. Only an operator can decide which one to
 // keep, so the node only reports an issue.
 
-// supersededMarkerFile is the name of a marker file in the data directory. It means that the data
-// belongs to an abandoned epoch.
+// supersededMarkerFile is the name of a marker file in the data directory. The file means that an
+// operator has rebuilt the cluster from another node, without this one. This node's data must
+// therefore no longer be used.
 const supersededMarkerFile = "superseded"
 
-// peerConflictTTL is how long evidence from a peer's hello is reported after it was last recorded.
+// peerConflictTTL is how long this node keeps reporting a conflict that it found when a peer
+// connected, such as differing data or membership, after it last saw that conflict.
 const peerConflictTTL = time.Minute
 
-// A helloFinding is the conclusion that a node draws from a peer's hello.
+// A helloFinding is the conclusion that a node draws from the first message of a peer's connection,
+// called the hello.
 type helloFinding uint8
 
 const (
@@ -40,8 +43,11 @@ const (
 	findingSelfInOlderEpoch              // the peer belongs to a later epoch
 )
 
-// compareEpochs interprets a peer's hello. It returns an error if the two nodes belong to different
-// epochs. A node that has no state yet is compatible with every epoch.
+// compareEpochs compares the hellos that this node and a peer exchange when they connect. Each
+// recovery of the cluster from a single node raises a number, the epoch. If the two epochs differ,
+// one node has data from before a recovery, and compareEpochs returns an error. Within one epoch,
+// it finds out whether the peer knows that this node was removed. A node that has no state yet is
+// compatible with every epoch.
 func compareEpochs(peerID string, local, remote peer.Hello) (helloFinding, error) {
 	switch {
 	case !local.HasState || !remote.HasState:
@@ -80,8 +86,10 @@ func (n *Node) newHello(peerID string, remote peer.Hello) peer.Hello {
 	}
 }
 
-// handleLaterEpoch handles a peer from a later epoch. It fences this node permanently, unless the
-// node has seen a leader since it started.
+// handleLaterEpoch reacts to a peer whose cluster was recovered without this node. Normally this
+// node's data is then obsolete, so the node marks it as such and leaves Raft permanently. But if
+// the node has seen a leader since it started, its own cluster still works. It then stays in Raft,
+// and reports that two clusters exist.
 func (n *Node) handleLaterEpoch(peerID string, reason error) {
 	leader := n.Leader()
 	if tenure := n.leaderObserver.tenure.Load(); tenure != nil && leader == "" {

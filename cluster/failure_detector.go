@@ -120,9 +120,10 @@ func (d *failureDetector) timeSinceContact() (time.Duration, string) {
 	return time.Since(lastContact), string(id)
 }
 
-// triggerElectionTimeout makes Raft check its last contact with the leader now, which it does
-// whenever its heartbeat timeout is shortened. The timeout must not be shorter than the leader
-// lease. The caller must hold d.mu.
+// triggerElectionTimeout makes Raft check at once whether the leader has been silent for too long,
+// and start an election if so. Raft has no method for that, but makes the check whenever its
+// heartbeat timeout is shortened. So the function lowers that timeout to the leader lease timeout,
+// the least that Raft allows. The caller must hold d.mu.
 func (d *failureDetector) triggerElectionTimeout() {
 	t := &d.node.tuning
 	if time.Since(d.lastElectionTriggerAt) < t.heartbeatTimeout/maxTriggersPerHeartbeatTimeout {
@@ -153,8 +154,8 @@ func (d *failureDetector) setHeartbeatTimeout(timeout time.Duration) {
 	}
 }
 
-// suspectsLeader reports whether the leader has been unresponsive for at least half a lease. While
-// it has, incoming pre-vote requests are delayed.
+// suspectsLeader reports whether the leader has been unresponsive for at least half of Raft's
+// leader lease timeout. While it has, incoming pre-vote requests are delayed.
 func (d *failureDetector) suspectsLeader() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -162,9 +163,11 @@ func (d *failureDetector) suspectsLeader() bool {
 	return leader != "" && elapsed >= d.node.tuning.leaderLeaseTimeout/2
 }
 
-// waitWhileLeaderSuspected waits until this node has either heard from its leader again or given up
-// on it, for at most one lease. If the candidate's log is at least as long as this node's, this
-// node lets the candidate go first.
+// waitWhileLeaderSuspected delays a candidate's pre-vote request, which Raft would deny while this
+// node still has a leader. It waits until this node has either heard from its silent leader again
+// or given up on it, for at most Raft's leader lease timeout. If this node gives up, and the
+// candidate's log is at least as long as its own, it postpones its own candidacy, so that the two
+// do not split the vote.
 func (d *failureDetector) waitWhileLeaderSuspected(req *raft.RequestPreVoteRequest, stop <-chan struct{}) {
 	t := &d.node.tuning
 	tick := time.NewTicker(t.leaderLeaseTimeout / 100)
@@ -187,7 +190,8 @@ func (d *failureDetector) waitWhileLeaderSuspected(req *raft.RequestPreVoteReque
 }
 
 // allowPreVote reports whether this node may send the pre-vote request req, and records it if so.
-// It may not while it defers to another candidate, or while a majority cannot connect to it.
+// It may not while it has postponed its candidacy to let another candidate win, or while a majority
+// cannot connect to it.
 func (d *failureDetector) allowPreVote(req *raft.RequestPreVoteRequest) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

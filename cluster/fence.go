@@ -19,7 +19,8 @@ import (
 	"authd/cluster/disk"
 )
 
-// errFenced is returned to callers that wait for Raft on a fenced node.
+// errFenced is returned to callers that wait for Raft on a node that is fenced, which means that it
+// has left Raft because its disk or data has failed.
 var errFenced = errors.New("this node is fenced")
 
 // A fence isolates a node whose disk or state has failed. The node must keep answering DNS queries,
@@ -44,7 +45,8 @@ func newFence(dataDir string, logger *slog.Logger) *fence {
 	return &fence{dataDir: dataDir, logger: logger, tripped: make(chan struct{}), released: make(chan struct{})}
 }
 
-// trip fences the node. Only the first call has an effect.
+// trip fences the node: it takes the node out of Raft for the rest of the process's life, and
+// records cause as the reason. Only the first call has an effect.
 func (f *fence) trip(cause error) {
 	f.mu.Lock()
 	if f.cause != nil {
@@ -87,17 +89,20 @@ func (f *fence) err() error {
 	return f.cause
 }
 
-// parkUntilClosed blocks the calling goroutine until the node is closed, and then terminates it. It
-// never returns, because Raft could handle neither an error nor a false report of success.
+// parkUntilClosed blocks the calling goroutine until the node is closed, and then ends that
+// goroutine. It is for a goroutine of Raft that has met a failure of the disk or the state. It
+// never returns, because Raft would panic on an error, and would treat unsaved data as saved if it
+// were told of a success.
 func (f *fence) parkUntilClosed() {
 	<-f.released
 	runtime.Goexit()
 }
 
-// releaseParked lets the parked goroutines exit.
+// releaseParked lets the goroutines exit that [fence.parkUntilClosed] has blocked after a failure.
 func (f *fence) releaseParked() { f.releaseOnce.Do(func() { close(f.released) }) }
 
-// tripAndPark fences the node with a formatted error and parks the calling goroutine.
+// tripAndPark takes the node out of Raft, with a formatted error as the reason. It then blocks the
+// calling goroutine until the node is closed, and never returns.
 func (f *fence) tripAndPark(format string, args ...any) {
 	f.trip(fmt.Errorf(format, args...))
 	f.parkUntilClosed()
@@ -117,7 +122,9 @@ func (f *diskFaultHook) inject() error {
 // the only good copy. It fences itself, also across restarts, and keeps answering DNS queries. An
 // operator then either replaces it with a new node, or recovers the cluster from it.
 
-// divergedMarkerFile exists in the data directory of a diverged node, and holds the reason.
+// divergedMarkerFile is the name of a file in the data directory. It exists if the node's data was
+// found to differ from the cluster's, holds the reason, and keeps the node out of Raft after a
+// restart.
 const divergedMarkerFile = "diverged"
 
 // A divergedError is the reason why a node's data cannot be trusted to be the cluster's.
@@ -127,16 +134,19 @@ type divergedError struct {
 
 func (e *divergedError) Error() string { return e.reason }
 
-// divergence returns why this node is fenced as diverged, or nil if it is not.
+// divergence returns the reason if this node has left Raft because its data differs from the
+// cluster's. It returns nil if the node has not left Raft, or has left for another reason.
 func (f *fence) divergence() *divergedError {
 	cause, _ := errors.AsType[*divergedError](f.err())
 	return cause
 }
 
-// markDiverged makes later processes of this node start fenced.
+// markDiverged records in the data directory that this node's data differs from the cluster's, so
+// that the node stays out of Raft after a restart. It does nothing if the node has already left
+// Raft.
 func (f *fence) markDiverged(cause *divergedError) {
 	if f.err() != nil {
-		return // the first cause counts, and the node may no longer own the directory
+		return // keep the first cause; also, the node may no longer own the directory
 	}
 	path := filepath.Join(f.dataDir, divergedMarkerFile)
 	if err := disk.WriteCheckedFile(path, cause.reason+"\n"); err != nil {
@@ -144,13 +154,14 @@ func (f *fence) markDiverged(cause *divergedError) {
 	}
 }
 
-// tripAsDiverged takes this node out of the cluster until an operator decides about its data.
+// tripAsDiverged takes this node out of Raft because its data differs from the cluster's. The node
+// stays out, even after a restart, until an operator has chosen which data to keep.
 func (f *fence) tripAsDiverged(cause *divergedError) {
 	f.markDiverged(cause)
 	f.trip(cause)
 }
 
-// handleDiskFailure fences the node after its stores have reported cause.
+// handleDiskFailure takes the node out of Raft after its stores have reported cause.
 func (f *fence) handleDiskFailure(cause error) {
 	if errors.Is(cause, disk.ErrApplied) {
 		f.tripAsDiverged(&divergedError{reason: "the leader's log contradicts entries that this node has applied"})
@@ -159,7 +170,8 @@ func (f *fence) handleDiskFailure(cause error) {
 	f.trip(cause)
 }
 
-// readDivergedMarker returns the cause that an earlier process recorded in dir, or nil.
+// readDivergedMarker returns the reason why an earlier process found the data in dir to differ from
+// the cluster's, or nil if it recorded none.
 func readDivergedMarker(dir string) *divergedError {
 	text, err := disk.ReadCheckedFile(filepath.Join(dir, divergedMarkerFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -173,8 +185,9 @@ func readDivergedMarker(dir string) *divergedError {
 	return &divergedError{reason: strings.TrimSpace(text)}
 }
 
-// waitAppliedUnlessDiverged is like [Node.WaitApplied], but fails on a diverged node, whose indexes
-// do not refer to the cluster's entries. Other nodes then report it as one that may still serve or
+// waitAppliedUnlessDiverged is like [Node.WaitApplied], but fails if this node's data is known to
+// differ from the cluster's. The same index may then name another entry here, so having applied it
+// proves nothing. Because of the error, other nodes report that this node may still serve or
 // deliver a revoked key.
 func (n *Node) waitAppliedUnlessDiverged(ctx context.Context, index uint64) error {
 	if n.fence.divergence() != nil {
@@ -218,8 +231,9 @@ func setDataAside(dir, path string) error {
 	return nil
 }
 
-// divergenceReports holds the evidence from recent hellos that a machine has diverged. It is safe
-// for concurrent use.
+// divergenceReports holds recent evidence that a machine's data differs from the cluster's. The
+// node finds that evidence in the first messages that peers send when they connect. It is safe for
+// concurrent use.
 type divergenceReports struct {
 	mu        sync.Mutex
 	bySubject map[string]divergenceReport // keyed by [Issue.Subject]

@@ -77,7 +77,7 @@ func (f *fsm) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
 // ApplyBatch implements [raft.BatchingFSM]. It applies all entries, and then writes the applied
 // index and publishes the state once. If an entry cannot be applied, it fences the node, because
-// skipping the entry would make this replica diverge.
+// skipping the entry would make this node's state differ from that of the others.
 func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	if t := f.node.raftTransport; t != nil {
 		t.advanceCommitIndex(logs[len(logs)-1].Index)

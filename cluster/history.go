@@ -27,9 +27,10 @@ import (
 // member and then periodically. If its own log lacks or contradicts that entry, it fences itself.
 // The followers' stores also refuse to delete applied entries; see [disk.ErrApplied].
 
-// logEntryID returns a number that distinguishes l from other entries with the same index and term.
-// The leader sets AppendedAt, in nanoseconds. The data of a configuration is left out, because in
-// tests each member encodes the first one itself.
+// logEntryID returns a number that distinguishes l from other entries with the same index and term,
+// which can exist after a disk was rolled back or cloned. It combines the time in nanoseconds at
+// which the leader appended the entry with a checksum of a command's data. It ignores the data of a
+// configuration entry, because in tests each member encodes the first configuration itself.
 func logEntryID(l *raft.Log) uint64 {
 	id := uint64(l.AppendedAt.UnixNano())
 	if l.Type == raft.LogCommand {
@@ -38,8 +39,9 @@ func logEntryID(l *raft.Log) uint64 {
 	return id
 }
 
-// describeHistoryConflict explains how this node's log differs from the history up to pos, or
-// returns "" if it contains that history.
+// describeHistoryConflict compares this node's log with pos, the last entry that another member has
+// applied. It returns a verb for an error message: "contradicts" if this node has a different entry
+// there, or "lacks" if its log does not reach that far. It returns "" if it finds no conflict.
 func (p *peerChecker) describeHistoryConflict(pos state.LogPosition) string {
 	n := p.node
 	st := n.State()
@@ -63,8 +65,10 @@ func (p *peerChecker) describeHistoryConflict(pos state.LogPosition) string {
 
 var errNewerTerm = errors.New("the peer is in a later term")
 
-// verifyHistory checks the reply of the member with the given ID, which was requested while this
-// node was the leader of term. If the member has applied other entries, this node fences itself.
+// verifyHistory checks that this node's log contains the entries that the member id has applied,
+// according to its reply r. This node requested the reply as the leader of term. A leader must have
+// every applied entry. So if its log lacks or contradicts one, a disk was rolled back or cloned,
+// and this node leaves Raft and returns an error.
 func (p *peerChecker) verifyHistory(id string, r peerCheckResponse, term uint64) error {
 	n := p.node
 	if r.Fenced {
@@ -87,8 +91,9 @@ func (p *peerChecker) verifyHistory(id string, r peerCheckResponse, term uint64)
 	return cause
 }
 
-// verifyFollower checks the history of a member before this node, the leader of term, sends it
-// entries or a snapshot.
+// verifyFollower checks that this node, the leader of term, has all entries that the member id has
+// applied. It runs before the leader sends that member entries or a snapshot, which could otherwise
+// overwrite committed changes.
 func (p *peerChecker) verifyFollower(id string, term uint64) error {
 	n := p.node
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
@@ -113,9 +118,10 @@ func (p *peerChecker) verifyFollower(id string, term uint64) error {
 	return nil
 }
 
-// isForgotten reports whether a peer that this node does not know as a member has applied
-// entries that are not in this node's history, as it has if this node's disk was restored to a time
-// before the peer joined. The history of a deleted node, in contrast, is part of the cluster's.
+// isForgotten reports whether this node seems to have lost its record of the peer id: it does not
+// know the peer as a member, and the peer has applied entries that this node lacks. That happens if
+// this node's disk was restored to a time before the peer joined. For a peer that was merely
+// deleted from the cluster, the result is false, because this node has all of that peer's entries.
 func (ms *Members) isForgotten(id string, remote peer.Hello) bool {
 	n := ms.node
 	st := n.State()
@@ -132,11 +138,14 @@ func (ms *Members) isForgotten(id string, remote peer.Hello) bool {
 	return st.History().Contradicts(p) || n.isLeader() && p.Index > n.raft().LastIndex() // a follower may lag
 }
 
-// originEntryTag is the first byte of the log entry that carries the [state.Origin].
+// originEntryTag is the first byte of the log entry that carries the [state.Origin], a random
+// secret that tells this cluster from one that was rebuilt from its backup.
 const originEntryTag = 'O'
 
-// newOriginEntry returns the data of a log entry with a new origin. An entry's ID cannot serve as
-// the origin, because hellos reveal it, and because it is a time that an attacker can guess.
+// newOriginEntry returns the data of a log entry with a new [state.Origin], a random secret with
+// which a node later proves that it has received this cluster's log. The ID of an existing entry
+// could not serve as that secret: nodes reveal such IDs to every peer that connects, and an ID
+// derives from a time that an attacker can guess.
 func newOriginEntry() []byte {
 	var origin state.Origin
 	rand.Read(origin[:])
@@ -147,8 +156,10 @@ func isOriginEntry(l *raft.Log) bool {
 	return l.Type == raft.LogCommand && len(l.Data) == 1+len(state.Origin{}) && l.Data[0] == originEntryTag
 }
 
-// originProof returns the [peer.Hello.OriginProof] of the node with the given ID. Nonmembers also
-// receive hellos, so it depends on the ID, which keeps them from echoing it.
+// originProof returns the value with which node id proves that it has received this cluster's log:
+// an HMAC of id, keyed with a secret from that log, the [state.Origin]. Nodes also send their proof
+// to nonmembers that connect. The proof depends on id so that those cannot send it back as their
+// own.
 func originProof(st state.State, id string) uint64 {
 	origin := st.History().Origin()
 	mac := hmac.New(sha256.New, origin[:])
@@ -156,17 +167,21 @@ func originProof(st state.State, id string) uint64 {
 	return binary.BigEndian.Uint64(mac.Sum(nil))
 }
 
-// joinedInUnknownHistory reports whether a peer has received this cluster's log in the current
-// epoch, although it never was a member according to st. That excludes the nonmembers that must not
-// be able to stop the cluster: a deleted node, whatever it claims, a node from before a recovery,
-// and a node of a lost cluster that had the same CA.
+// joinedInUnknownHistory reports whether the peer id proves that it has received this cluster's log
+// since the last recovery, although st has no record that it ever was a member. This node must then
+// have lost the entries that added the peer.
+//
+// Such a proof makes a leader leave Raft, so other nonmembers must not be able to give it. The
+// result is false for a deleted node, whatever it reports, for a node from before a recovery, and
+// for a node of a lost cluster that had the same CA.
 func joinedInUnknownHistory(st state.State, id string, remote peer.Hello) bool {
 	hasSameOrigin := !st.History().Origin().IsZero() && remote.OriginProof == originProof(st, id)
 	return remote.Epoch == st.RecoveryEpoch() && hasSameOrigin && !st.History().WasEverMember(id)
 }
 
-// handleForgotten acts on a nonmember's proof, if it has one, that this node has lost committed
-// entries. A leader fences itself, and a follower raises an issue.
+// handleForgotten checks whether a peer that this node does not know as a member can prove that it
+// has joined the cluster. If so, this node has lost committed entries, probably because its disk
+// was restored. A leader then leaves Raft, and a follower raises an issue.
 func (ms *Members) handleForgotten(id string, remote peer.Hello) {
 	n := ms.node
 	if !joinedInUnknownHistory(n.State(), id, remote) {
@@ -224,9 +239,11 @@ type duplicateDetector struct {
 	byPeer map[string]*peerProcesses
 }
 
-// observe records a hello from process p of the given peer. It reports whether p is a known
-// duplicate, and if so returns the legitimate process. If p replaces another process, it returns
-// that one, and the caller must pass the result of dialing it to finishProbe.
+// observe records that process p has connected as the node peerID. Two processes can use one ID, as
+// when a machine is cloned. If p is already known to be such a duplicate, observe returns true and
+// the legitimate process. If p is new, it returns false and the process that had the ID before. The
+// caller must then dial that process, to tell a restart from a clone, and pass the result to
+// finishProbe.
 func (d *duplicateDetector) observe(peerID string, p peerProcess) (isDuplicate bool, previous peerProcess) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -275,7 +292,8 @@ func (d *duplicateDetector) lastDuplicate(peerID string) uint64 {
 	return 0
 }
 
-// checkHello handles the process IDs in a member's hello. It returns an error if either side of the
+// checkHello uses the process IDs that a member sends when it connects to detect two processes that
+// run as the same node, as on a cloned machine. It returns an error if either side of the
 // connection is a duplicate.
 func (d *duplicateDetector) checkHello(peerID string, remote peer.Hello) error {
 	if remote.DuplicateProcessID == d.node.processID {
@@ -298,9 +316,11 @@ func (d *duplicateDetector) checkHello(peerID string, remote peer.Hello) error {
 	return nil
 }
 
-// probe finds out whether the previous process of a peer is still running beside the next one. If
-// so, all nodes should choose the same winner: one that has not diverged, else the one at the
-// member's address in the Raft configuration, else the one that was seen first.
+// probe dials the process that previously used the node ID peerID, to find out whether it still
+// runs beside the next one. If so, two machines run as one node, and probe chooses the one to
+// accept. All nodes should choose alike, so it prefers a process whose data is not known to differ
+// from the cluster's, then the one at the member's address in the Raft configuration, and then the
+// one that was seen first.
 func (d *duplicateDetector) probe(peerID string, previous, next peerProcess, nextHasDiverged bool) {
 	n := d.node
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)

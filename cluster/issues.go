@@ -27,11 +27,15 @@ type Condition struct {
 	Stale, Lagging bool `cbor:"-"`
 }
 
-// IsDetached reports whether a fault of the node itself keeps its data from being the cluster's.
+// IsDetached reports whether the node does not follow the cluster's data for a reason of its own,
+// rather than for the lack of a leader: it has left Raft, its peers have deleted it or contradict
+// its log, or it still lacks data that it needs to answer DNS.
 func (c Condition) IsDetached() bool { return c.Fenced || c.Disowned || c.CatchingUp }
 
-// MayLackChanges reports whether the node has any reason to doubt that its data is current. It must
-// then not deny that something exists, reject mail, approve a login's mail, or confirm a backup.
+// MayLackChanges reports whether the node has any reason to doubt that its data is current. A
+// recent change might then prove a decision wrong. So the node must not say that something does not
+// exist, reject mail, approve the mail of a user who has logged in to a mail server, or confirm a
+// backup.
 func (c Condition) MayLackChanges() bool {
 	return c.IsDetached() || c.NoLeader || c.NoCertificate || c.Abstains || c.Stale || c.Lagging
 }
@@ -43,7 +47,8 @@ func (n *Node) Condition() Condition {
 	return c
 }
 
-// DataCondition is like [Node.Condition], but omits NoKEK, and so never waits for the keyring.
+// DataCondition is like [Node.Condition], but does not check whether the node can decrypt private
+// keys, and leaves NoKEK false. That check may block.
 func (n *Node) DataCondition() Condition {
 	return Condition{
 		Fenced:        n.fence.err() != nil,
@@ -72,7 +77,7 @@ func (n *Node) checkHasServingData() error {
 }
 
 // An Issue is a fault as one node sees it. The API server merges the issues of all nodes by cause,
-// and decides which of them page.
+// and decides which of them are urgent enough to page an operator.
 type Issue struct {
 	Kind api.IssueKind `cbor:"1,keyasint"`
 	// Subject is the affected node, zone or other object. If it is empty, a kind that concerns one
@@ -118,7 +123,8 @@ const (
 	CauseUnexpected           Cause = "unexpected"
 )
 
-// ExpiryPagePeriod is how long before its expiry a credential that mail needs is about to break it.
+// ExpiryPagePeriod is how long before a credential expires its issue starts to count as breaking
+// mail, and so pages an operator. It applies to credentials without which mail would stop.
 const ExpiryPagePeriod = 24 * time.Hour
 
 // Issues returns the issues that this node has detected, always in the same order.

@@ -31,8 +31,9 @@ type ixfrHistory struct {
 	totalChangedDomains int // sum over entries
 }
 
-// An ixfrHistoryEntry is a state with the number of domains that changed since the previous entry.
-// Only the old answers of those domains make the previous entry use additional memory.
+// An ixfrHistoryEntry is an earlier state that a node keeps for incremental zone transfers, with
+// the number of domains that changed since the entry before it. States share the memory of
+// unchanged domains, so that number estimates what it costs to keep the entry before it.
 type ixfrHistoryEntry struct {
 	state.State
 	numChangedDomains int

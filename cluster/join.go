@@ -131,8 +131,9 @@ func (i *invitations) release() { <-i.sem }
 
 // Invite creates a token with which m can join through this process, and returns it with its expiry
 // time. It replaces an earlier token for the same address. If m.ID is empty, the node gets an
-// unused ID when it joins. A member that has the same address is deleted then. The token gives
-// access to the KEK, so actor must already have that.
+// unused ID when it joins. A member that has the same address is deleted then. The joining node can
+// obtain the key-encryption key with the token, so the caller must allow only an actor who already
+// has access to that key.
 func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, time.Time, error) {
 	ca, err := n.Certificates.caCertificate()
 	if err != nil {
@@ -168,8 +169,9 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, ti
 	return t, expiry, nil
 }
 
-// withDefaultID gives m an ID that no node has ever had, unless it has one. The cluster may have
-// forgotten previousID, which the machine had before.
+// withDefaultID returns m unchanged if it has an ID, and otherwise with an ID that no node has ever
+// had. It also avoids previousID, the ID that the joining machine had before, because the cluster
+// may have no record of that one.
 func (ms *Members) withDefaultID(m Member, previousID string) Member {
 	st := ms.node.State()
 	used := []string{previousID}

@@ -22,8 +22,10 @@ type leaderReachability struct {
 	leaderlessRounds     int        // consecutive rounds without any leader while abstaining
 }
 
-// maxFailedDialBackRounds is the number of consecutive failed rounds after which a leader transfers
-// leadership, and of leaderless rounds after which an abstaining node campaigns again.
+// maxFailedDialBackRounds applies to the rounds in which a node asks the other voters to connect to
+// it. After this many consecutive rounds in which too few could, a leader transfers leadership. A
+// node that avoids elections for that reason campaigns again after this many rounds without a
+// leader.
 const maxFailedDialBackRounds = 2
 
 // A dialBackResponse is a node's report on connecting back to the caller. Address is where it
@@ -36,7 +38,8 @@ type dialBackResponse struct {
 	MovedMembers map[string]string `cbor:"3,keyasint,omitempty"`
 }
 
-// handleDialBack tries to connect to the peer that requested a dial-back.
+// handleDialBack tries to connect to peerID, which has asked for that to learn whether other nodes
+// can reach it.
 func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackResponse {
 	ctx, cancel := context.WithTimeout(ctx, statusRPCTimeout)
 	defer cancel()
@@ -49,7 +52,8 @@ func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackRe
 	return r
 }
 
-// movedMembers returns the value of [dialBackResponse.MovedMembers].
+// movedMembers returns, by ID, the addresses that other members have announced to this node, if
+// they differ from those in the Raft configuration.
 func (ms *Members) movedMembers() map[string]string {
 	moved := make(map[string]string)
 	for _, m := range ms.listOthers() {
@@ -60,7 +64,8 @@ func (ms *Members) movedMembers() map[string]string {
 	return moved
 }
 
-// learnAddresses records the new addresses of members that this process has not heard from.
+// learnAddresses takes the new addresses of members, by ID, as another node has reported them. It
+// records an address only if this process has none yet from that member itself.
 func (ms *Members) learnAddresses(moved map[string]string) {
 	for _, m := range ms.listOthers() {
 		if advertised, _ := ms.node.peerTransport.PeerAddresses(m.ID); advertised == "" && moved[m.ID] != "" {
@@ -77,8 +82,9 @@ type dialBackResult struct {
 	hasLeader    bool   // at least one of them knows a leader
 }
 
-// requestDialBacks asks all other voters to connect to this node. If there are none, it asks the
-// nonvoters, which only confirm its address.
+// requestDialBacks asks all other voters to connect to this node, and returns how many could, and
+// at which address. If there is no other voter, it asks the nonvoters. Their replies show this
+// node's address, but do not count toward a majority.
 func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 	ctx, cancel := context.WithTimeout(ctx, 2*statusRPCTimeout)
 	defer cancel()
@@ -126,8 +132,8 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 
 func (r dialBackResult) hasMajority() bool { return r.numReachedBy > r.numVoters/2 }
 
-// run periodically checks which voters can connect to this node, while it is the leader or is
-// abstaining because it was unreachable.
+// run periodically checks which voters can connect to this node, while it is the leader or avoids
+// elections because too few voters could connect to it.
 func (r *leaderReachability) run() {
 	for range ticks(r.node.ctx, r.node.tuning.dialBackInterval) {
 		r.runRound()
@@ -151,8 +157,8 @@ func (r *leaderReachability) runRound() {
 	}
 }
 
-// recordRound records the result of a round of dial-backs, and reports whether this node should
-// transfer leadership.
+// recordRound records the result of asking the other voters to connect to this node, and reports
+// whether this node should transfer leadership.
 func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (shouldTransfer bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -127,8 +127,9 @@ func (n *Node) runEventLogger() {
 	}
 }
 
-// logNewEvents logs the events that the state has gained since the last call, or since it was read
-// from disk. A crash therefore loses the lines that were still due, which the other nodes have.
+// logNewEvents writes to the node's log the audit events that the state has gained since the last
+// call. The first call starts after the events that were read from disk. So if the process crashes
+// between applying an event and logging it, the line appears only in the other nodes' logs.
 func (n *Node) logNewEvents() {
 	events := n.State().AuditLog()
 	for e := range events.EventsAfter(n.lastLoggedSeq) {

@@ -261,8 +261,9 @@ func (ms *Members) mayConnect(id string) bool {
 	return vouched[id]
 }
 
-// knownPeers is the persistent set of nodes that have ever taken part in Raft with a log. It tells
-// a node that lost log entries whether it was alone, and a leader whether a new member has started.
+// knownPeers is the set of nodes that this node has seen take part in Raft with a log. It is stored
+// in a file of its own. A node that has lost log entries learns from it whether the cluster had
+// other members, and a leader learns whether a new member has ever started.
 type knownPeers struct {
 	path       string
 	wasCorrupt bool // the file was damaged, so ids started empty
@@ -430,13 +431,13 @@ func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 	return list
 }
 
-// A removed node receives no more changes, so its DNS answers would stay stale forever. It must
+// A removed node receives no more changes, so its DNS answers would stay outdated forever. It must
 // stop answering when it learns of its removal, but it must not stop merely because an outdated
-// peer claims so. It accepts two kinds of evidence:
+// peer reports that. It accepts two kinds of evidence:
 //
 //   - The removal is committed in its own log.
 //   - The removal is committed on a peer that has applied at least as much (see [compareEpochs]). A
-//     partitioned leader whose removal entry was never committed makes no such claim.
+//     partitioned leader whose removal entry was never committed makes no such report.
 //
 // A node that has just joined may meet a peer that does not know that yet, but it then hears from
 // the leader. A node therefore stops only after removalGracePeriod without a leader.
@@ -454,7 +455,7 @@ const (
 // A removalTracker records since when this node appears to have been removed from the cluster.
 type removalTracker struct {
 	node       *Node
-	peerReport peerConflict // the last peer's claim that this node is not a member
+	peerReport peerConflict // the last peer's report that this node is not a member
 
 	mu                sync.Mutex // guards the fields below
 	seemsRemovedSince time.Time  // zero if it appears to be a member
@@ -484,9 +485,9 @@ func (c *peerConflict) err() error {
 	return c.cause
 }
 
-// recordPeerReport records that a peer with at least as much of the log does not know this node as a
-// member. The claim is ignored while this node is joining or catching up, because it then proves
-// nothing.
+// recordPeerReport records that a peer with at least as much of the log does not know this node as
+// a member. It ignores the report while this node is joining or catching up, because this node's
+// log is then so short that even an outdated peer has as much.
 func (t *removalTracker) recordPeerReport(reason error) {
 	if !t.node.awaitsCatchUpIndex() && t.node.State().Index() >= t.node.MinServingIndex() {
 		t.peerReport.record(reason)
@@ -540,36 +541,38 @@ func (n *Node) CheckMembership() error {
 
 var errRemovedInLog = errors.New("this node's log shows that it was deleted from the cluster")
 
-// notMemberError returns the error for an up-to-date peer's claim that this node is not a member.
+// notMemberError returns the error for an up-to-date peer's report that this node is not a member.
 func notMemberError(peerID string) error {
 	return fmt.Errorf("node %q, whose log is at least as recent, reports that this node is not a member of the cluster",
 		peerID)
 }
 
 // awaitsOwnAdmission reports whether this node is new, and has received only a part of the log from
-// before it joined. That configuration may lack the leader, so the node accepts every peer with a
-// valid certificate.
+// before it joined. The list of members in that part may lack the current leader, so the node must
+// meanwhile accept every peer with a valid certificate.
 func (ms *Members) awaitsOwnAdmission() bool {
 	n := ms.node
 	id := n.config.ID
 	return !n.State().History().WasEverMember(id) && !containsMember(ms.list(), id) && n.fence.err() == nil
 }
 
-// checkNotDeleted is like [Node.CheckMembership], but neither polls nor allows a grace period.
+// checkNotDeleted returns an error if this node's own log shows that it was removed from the
+// cluster, or if it has no leader and a peer has recently reported its removal. Unlike
+// [Node.CheckMembership], it asks no peer and allows no grace period.
 func (t *removalTracker) checkNotDeleted() error {
 	n := t.node
 	switch {
 	case n.State().History().WasEverMember(n.config.ID) && n.Members.isKnownNonMember(n.config.ID):
 		return errRemovedInLog
 	case n.Leader() != "":
-		return nil // it is a member, whatever other peers claim
+		return nil // it is a member, whatever other peers report
 	}
 	return t.peerReport.err()
 }
 
 // isKnownNonMember reports whether id is in neither the last committed configuration nor the latest
-// one. It returns false if no committed configuration is known, or if this node has diverged or is
-// joining.
+// one. It returns false if no committed configuration is known, or if this node's data differs from
+// the cluster's, or if it is joining.
 func (ms *Members) isKnownNonMember(id string) bool {
 	n := ms.node
 	committed := n.fsm.committedConfig.Load()

@@ -81,8 +81,9 @@ func (ms *Members) applyNewMemberAddress(ctx context.Context, m Member) error {
 	return nil
 }
 
-// Remove removes a member. Changes no longer wait for that node afterwards, so it must first be
-// shut down or taken out of every list of name server addresses.
+// Remove removes a member from the cluster. From then on, the cluster no longer waits for that node
+// to serve a new key or a revocation. Resolvers must therefore not reach it: the operator must
+// first shut it down, or take it out of every list of name server addresses.
 func (ms *Members) Remove(ctx context.Context, id string) error {
 	if !containsMember(ms.list(), id) {
 		return fmt.Errorf("deleting node %q: not a member", id)
@@ -246,8 +247,9 @@ func (ms *Members) changeConfigurationLocked(req membershipRequest, expected *Me
 	return nil
 }
 
-// ensureOddVotersAfterRemoval makes the number of voters odd immediately. runVoterPromotion would
-// do so too, but another node might fail before then.
+// ensureOddVotersAfterRemoval promotes or demotes a member if the removal of another has left an
+// even number of voters. runVoterPromotion would do so too, but another node might fail before
+// then.
 func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 	if !ms.node.isLeader() {
 		return // this node removed itself, so the next leader rebalances
@@ -257,8 +259,8 @@ func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 	}
 }
 
-// clearNodeRecords removes a former member's join and its marks as down or as a permanent
-// nonvoter from the state.
+// clearNodeRecords deletes what the replicated state says about a removed member: that it is
+// joining, that it is marked as down, and that it must stay a nonvoter.
 func (ms *Members) clearNodeRecords(id string) {
 	commands := []state.Command{nodes.EndJoin{ID: id, NodeRemoved: true}}
 	if _, ok := ms.node.State().Nodes().MarkedDown(id); ok {
@@ -437,7 +439,8 @@ func (ms *Members) caughtUpNonvoters(ctx context.Context) []Member {
 	})
 }
 
-// endJoins ends the joins of nodes that have caught up, are voters, or could not be added.
+// endJoins removes from the state's list of joining nodes those that have caught up or are voters,
+// and those that have not become members within joinStartupTimeout.
 func (ms *Members) endJoins(ctx context.Context, caughtUp []Member) error {
 	var commands []state.Command
 	for _, i := range ms.node.State().Nodes().Joins() {
@@ -455,8 +458,9 @@ func (ms *Members) endJoins(ctx context.Context, caughtUp []Member) error {
 	return err
 }
 
-// replaceableVoters returns the unresponsive voters, provided that exactly one of caughtUpNonvoters
-// can be promoted. Otherwise it returns nil.
+// replaceableVoters returns the voters that do not respond, if exactly one of the nonvoters in
+// caughtUp can be promoted. Otherwise it returns nil. Promoting a single node would make the number
+// of voters even, so that node can only take the place of another voter.
 func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []Member {
 	if len(ms.filterPromotable(caughtUp)) != 1 {
 		return nil
@@ -468,8 +472,9 @@ func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []M
 	return slices.DeleteFunc(voters, func(m Member) bool { _, responded := replies[m.ID]; return responded })
 }
 
-// balanceToOddVoters makes the number of voters odd. It then promotes two of the ready nodes or, if
-// only one is ready, swaps it for an unresponsive voter.
+// balanceToOddVoters makes the number of voters odd, and then promotes nonvoters from ready in a
+// way that keeps it odd. It promotes two at once. If only one can be promoted, it does so only if
+// it can demote one of the unresponsive voters in exchange.
 func (ms *Members) balanceToOddVoters(ctx context.Context, ready, unresponsive []Member) error {
 	if err := ms.ensureOddVoters(ctx); err != nil {
 		return err

@@ -286,8 +286,8 @@ func (n *Node) recordKnownPeer(id string) {
 	}
 }
 
-// Fenced returns a channel that is closed when the node is fenced. The process then takes no
-// further part in the cluster.
+// Fenced returns a channel that is closed when the node is fenced, that is, leaves Raft because its
+// disk or data has failed. The process then takes no further part in the cluster.
 func (n *Node) Fenced() <-chan struct{} { return n.fence.tripped }
 
 // Leader returns the ID of the current leader, or "" if none is known.
@@ -323,7 +323,8 @@ func (n *Node) mustAbstainFromElections() bool {
 	return isCorrected || n.awaitsCatchUpIndex() || n.State().Index() < n.disk.Applied.Get().CatchUpIndex
 }
 
-// awaitsCatchUpIndex reports whether this node is joining, and does not know which index to reach.
+// awaitsCatchUpIndex reports whether this node started without the cluster's data, and has not yet
+// learned from its peers up to which log index it must catch up.
 func (n *Node) awaitsCatchUpIndex() bool { return n.isJoining() && !n.knowsCatchUpIndex.Load() }
 
 // isJoining reports whether this process started without the cluster's data.

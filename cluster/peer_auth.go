@@ -8,8 +8,10 @@ import (
 	"authd/state"
 )
 
-// authorizePeer returns an error if a peer with a valid certificate must not connect, given its
-// hello. A nonmember's hello has no effect, unless it proves that this node has forgotten a member.
+// authorizePeer returns an error if a peer with a valid certificate must not connect, given the
+// hello with which it describes itself. What a nonmember says there changes nothing on this node,
+// with one exception: it may prove that it did join the cluster, and that this node has lost the
+// record of that.
 func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	local := n.newHello(peerID, remote)
 	if local.LacksRecipientHistory {

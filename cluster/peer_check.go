@@ -65,7 +65,7 @@ func newPeerChecker(n *Node) *peerChecker {
 	}
 }
 
-// request asks for a check soon.
+// request asks for the next comparison of the members' clocks and logs to run soon.
 func (p *peerChecker) request() {
 	select {
 	case p.requested <- struct{}{}:
@@ -105,7 +105,9 @@ func (p *peerChecker) waitAsLeader(ctx context.Context, done <-chan struct{}) bo
 	return true
 }
 
-// handle adopts the leader's time, and reports this node's clocks and position.
+// handle serves the leader's periodic check of this node. It replies with this node's clocks, the
+// last log entry that it has applied, and the mail servers that it has heard from. If the request
+// comes from the current leader, this node also adopts the cluster time in it.
 func (p *peerChecker) handle(peerID string, req peerCheckRequest) peerCheckResponse {
 	n := p.node
 	isFromLeader := n.raft() == nil || req.Term >= n.raft().CurrentTerm() && cmp.Or(n.Leader(), peerID) == peerID
@@ -143,7 +145,8 @@ func (p *peerChecker) newRequest() (req peerCheckRequest) {
 	return req
 }
 
-// A peerCheck is the result of asking all members.
+// A peerCheck is the leader's result of asking all members for their clocks and their positions in
+// the log.
 type peerCheck struct {
 	replies   map[string]peerCheckResponse // by ID, without this node and those that did not respond
 	clocks    []clockSample                // of this node and those that responded

@@ -96,8 +96,10 @@ type commandBatch struct {
 	size    int
 }
 
-// isExemptFromStartupChecks reports whether the leader may need b in order to complete its checks;
-// see [peerChecker].
+// isExemptFromStartupChecks reports whether b may be written while a newly started leader is still
+// comparing its clock and log with those of the other members (see [peerChecker]). Other writes
+// wait for that comparison. The commands that advance cluster time or compare the nodes' states
+// must not, because the leader may need them to finish it.
 func (b commandBatch) isExemptFromStartupChecks() bool {
 	return b.isConsistencyCheck() || slices.ContainsFunc(b.entries, func(e state.Entry) bool {
 		_, ok := e.Command.(state.AdvanceTime)
@@ -424,8 +426,9 @@ func (g *proposalGroup) add(p *proposal) {
 	g.size += p.size
 }
 
-// drain claims and returns the proposals whose submitters are still waiting, and starts the next
-// group.
+// drain returns the proposals whose submitters are still waiting, and marks them as taken, so that
+// the submitters can no longer withdraw them. It then starts the next group, with the proposal that
+// did not fit in this one, if any.
 func (g *proposalGroup) drain() []*proposal {
 	proposals := slices.DeleteFunc(g.proposals, func(p *proposal) bool {
 		return !p.isTaken.CompareAndSwap(false, true)

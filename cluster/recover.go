@@ -180,7 +180,8 @@ func (r *Recovery) applyLog(store *disk.ReadOnlyStore) error {
 // log.
 const maxSkippedEntries = 1000
 
-// findMembers sets the survivor and the lost members.
+// findMembers divides the last Raft configuration into r.Survivor, which is the node id, and
+// r.LostMembers, which are all others. If address is not empty, it becomes the survivor's address.
 func (r *Recovery) findMembers(id, address string) error {
 	for _, s := range r.config.Servers {
 		if m := fromRaftServer(s); m.ID == id {
@@ -288,8 +289,9 @@ const replacedSecretSize = 32
 const restoreEarlierBackup = "restore an earlier backup on a new machine (authd init --restore), " +
 	"and run this command there"
 
-// ReplaceCredentials makes the recovery lock out a thief of the cluster's data and KEK, and returns
-// the new CA. keks must hold the versions in use, and a higher one that the thief does not have.
+// ReplaceCredentials makes the recovery lock out a thief of the cluster's data and key-encryption
+// key (KEK), and returns the new CA. keks must hold the versions in use, and a higher one that the
+// thief does not have.
 //
 // It seals the DKIM keys under that version, replaces the CA, the root secret and the TSIG keys,
 // deletes the other secrets, and revokes all access tokens. It does not rotate the DKIM keys, which
@@ -301,7 +303,7 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 			"cluster time, %s, is more than a day ahead, and never moves back. If this machine's clock is correct, %s",
 			time.Unix(st.Time(), 0).UTC().Format(time.RFC3339), restoreEarlierBackup)
 	}
-	// The intruder can overwrite any secret and claim any version, so only decryption is proof.
+	// The intruder can overwrite any secret and state any version, so only decryption is proof.
 	isInUse := func(version uint16) bool { return keyring.CanOpenKEKVersion(st, keks, version) }
 	if !slices.ContainsFunc(keks.Versions(), isInUse) {
 		return nodes.CA{}, fmt.Errorf(
@@ -346,8 +348,9 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	return ca, nil
 }
 
-// newSecrets returns the commands that make st usable without its old secrets. They add a root
-// secret and TSIG keys, sealed under the given KEK version, and disable Domain Connect.
+// newSecrets returns the commands that replace the secrets of st after a theft. They store a new
+// root secret and a new TSIG key for each secondary, encrypted with the given version of the
+// key-encryption key. They also disable Domain Connect, which withdraws its old key from DNS.
 func newSecrets(st state.State, keks keys.KEKStore, version uint16) (commands []state.Command, err error) {
 	if s := st.Settings(); s.DomainConnect != (platform.DomainConnect{}) {
 		s.DomainConnect = platform.DomainConnect{} // withdraws the old key from DNS
@@ -452,8 +455,9 @@ func probeAll[T any](ctx context.Context, targets []T, probe func(ctx context.Co
 	return slices.DeleteFunc(found, func(s string) bool { return s == "" })
 }
 
-// recoveredState returns the first state of the next epoch. Its audit log has the operator's
-// statement, and it no longer waits for the lost members.
+// recoveredState returns the state with which the recovered cluster starts. Its epoch, the number
+// that tells its nodes from those of the old cluster, is raised. Its audit log has the operator's
+// statement, and the lost members are marked as down, so that no change waits for them.
 func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 	newEntry := func(c state.Command) state.Entry {
 		return state.Entry{Actor: "node-recover", Reason: statement, Command: c}

@@ -28,8 +28,9 @@ import (
 // the fields ID, DataDir, Advertise, KEKs, Release and Now. The caller must have locked the data
 // directory.
 //
-// Create calls install once the new store is on disk, but not yet in place, so that a full disk
-// harms no old node. When install returns, the directory must hold no store.
+// The directory may still hold an old node's data. Create first writes the new data to a temporary
+// place, so that it fails before any harm is done if the disk is full. It then calls install, which
+// must move any old data away, and finally moves the new data into place.
 func Create(c Config, settings state.Settings, ca nodes.CA, install func() error) error {
 	// A new cluster has no older nodes, so it starts at the newest storage version.
 	return create(c, state.Empty(), ca, install, state.SetStorageVersion{StorageVersion: c.newestStorageVersion()},
@@ -49,8 +50,9 @@ type Restore struct {
 	NameServerMoves []state.Command
 }
 
-// ReadStoppedNode returns the last state in the data directory of a stopped node, and whether damage
-// has cost it any changes. The state shares memory with similar where it can.
+// ReadStoppedNode returns the last state in the data directory of a stopped node, and reports
+// whether changes are missing from it because the log is damaged. To save memory, the state shares
+// the parts that are equal with the state similar.
 func ReadStoppedNode(id, dir string, similar state.State) (_ state.State, isDamaged bool, err error) {
 	defer func() {
 		if p := recover(); p != nil { // an entry that cannot be applied must not prevent a restore
@@ -63,9 +65,10 @@ func ReadStoppedNode(id, dir string, similar state.State) (_ state.State, isDama
 	return r.state, r.IndexBeforeDataLoss > 0 || len(r.SkippedEntries) > 0, err
 }
 
-// PrepareRestore converts a verified backup, or returns an error if it cannot be used. It uses
-// c.Release and c.Now. c.ID and c.DataDir describe the node that this machine has been so far,
-// which may have joined after the backup, like the last leader that it followed.
+// PrepareRestore converts a verified backup into the first state of a new cluster, or returns an
+// error if the backup cannot be used. It uses c.Release and c.Now. c.ID and c.DataDir describe the
+// node that this machine has been so far. That node and its peers may have joined after the backup
+// was saved, so PrepareRestore avoids their IDs too when it chooses the new node's ID.
 //
 // A caller that uses backup afterward keeps two copies of every domain in memory.
 func PrepareRestore(c Config, backup state.State) (Restore, error) {
@@ -173,7 +176,9 @@ func (c contextWriter) Write(b []byte) (int, error) {
 	return c.w.Write(b)
 }
 
-// A SealStrippingReader reads the snapshot in a backup and strips the trailing seal.
+// A SealStrippingReader reads the snapshot in a backup, and keeps back the seal that follows it.
+// The seal is an HMAC of the snapshot, with which [SealStrippingReader.VerifySeal] detects a
+// forgery.
 type SealStrippingReader struct {
 	r    *bufio.Reader
 	sum  hash.Hash
@@ -181,7 +186,7 @@ type SealStrippingReader struct {
 }
 
 // NewSealStrippingReader returns a SealStrippingReader for the backup in r, which need not have a
-// seal.
+// seal (an HMAC at its end).
 func NewSealStrippingReader(r io.Reader) *SealStrippingReader {
 	return &SealStrippingReader{r: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
 }
@@ -209,8 +214,9 @@ func (s *SealStrippingReader) Read(b []byte) (n int, err error) {
 	return n, err
 }
 
-// Save writes a consistent snapshot of the state that this node has applied, followed by a seal,
-// and returns the snapshot's index. If the cluster has no root secret yet, the seal is omitted.
+// Save writes a consistent snapshot of the state that this node has applied, followed by a seal (an
+// HMAC that protects it from forgery), and returns the snapshot's index. If the cluster has no root
+// secret yet, the seal is omitted.
 func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err error) {
 	st, sum := b.node.State(), sha256.New()
 	// Check the KEK first, because the API cannot report an error to its client after the first
@@ -246,11 +252,13 @@ func computeSeal(kr *keyring.Keyring, st state.State, sum []byte) (string, error
 	return backupSealPrefix + hex.EncodeToString(mac.Sum(nil)) + "\n", nil
 }
 
-// VerifySeal returns an error if the seal is missing or invalid, in which case an attacker without
-// the KEK may have written the backup. st is the state that was read from s.
+// VerifySeal checks the HMAC at the end of the backup, called its seal. It returns an error if the
+// seal is missing or invalid, in which case an attacker without the key-encryption key (KEK) may
+// have written the backup. st is the state that was read from s.
 //
-// It also rejects a seal under a KEK version that was stolen according to ca, which must come from
-// the recovery file, never from the backup. ca may be zero.
+// After a theft of the KEK, the cluster's new CA records which versions were stolen. VerifySeal
+// also rejects a seal that was made with one of those. ca must therefore come from the recovery
+// file, never from the backup, which the thief could have forged. ca may be zero.
 func (s *SealStrippingReader) VerifySeal(kr *keyring.Keyring, st state.State, ca nodes.CA) error {
 	if s.seal == "" {
 		return errors.New("the backup has no integrity seal, so an attacker may have added an access token to it. " +

@@ -104,8 +104,9 @@ func (t *logTail) snapshotUrgency() int {
 	return 0
 }
 
-// trailingLogs returns the value of Raft's TrailingLogs for the next snapshot, which is at least
-// minLogs.
+// trailingLogs returns how many log entries Raft should keep after the next snapshot, so that a
+// follower that lags can catch up without the snapshot. That is as many entries of average size as
+// fit in maxTrailingBytes, but at least minLogs and at most maxTrailingLogs.
 func (t *logTail) trailingLogs(minLogs uint64) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -33,8 +33,9 @@ const (
 	leadershipTransferTimeout = 3 * time.Second
 )
 
-// Start starts listening for peers, and starts Raft and the node's background goroutines.
-// A diverged node starts without Raft, and only reports its status to the other nodes.
+// Start starts listening for peers, and starts Raft and the node's background goroutines. A node
+// whose data is known to differ from the cluster's starts without Raft, and only reports its status
+// to the other nodes.
 func (n *Node) Start() error {
 	if n.fence.divergence() != nil {
 		if err := n.peerTransport.Listen(n.config.Bind, n.config.Advertise, true); err != nil {
@@ -179,7 +180,7 @@ func (n *Node) runElectionWatcher() {
 }
 
 // appendEmptyCommand commits an empty command, retrying while this node is the leader. In a new
-// cluster, the entry carries the origin.
+// cluster, the entry carries the [state.Origin], a random secret that identifies the cluster's log.
 func (n *Node) appendEmptyCommand() {
 	var data []byte
 	if n.State().History().Origin().IsZero() {
@@ -540,9 +541,10 @@ func (b *bootStateBuilder) readLog(batches chan<- []replayEntry, done <-chan str
 }
 
 // abstainUntilCaughtUp records that this node lost log entries that it may have acknowledged. The
-// node neither votes nor starts an election until it has them again. If the log has a gap, it is
-// set aside, because Raft cannot start with it and keeping only its first part would bring back an
-// old configuration.
+// node neither votes nor starts an election until it has them again. Raft cannot start with a log
+// that has a gap, and keeping only the part before the gap could bring back an old list of members.
+// So unless contiguous is set, the function saves a copy of the log for the operator, and deletes
+// all entries.
 func (b *bootStateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 	abstainUntil := max(b.disk.Applied.Get().CatchUpIndex, b.disk.Applied.Get().AppliedIndex, b.lastIndex)
 	b.logger.Error("log entries are lost; abstaining from elections until caught up", "until", abstainUntil)

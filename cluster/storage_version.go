@@ -112,7 +112,9 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State) {
 	}
 }
 
-// run raises the storage version when that is due, while this node is the leader.
+// run raises the cluster's storage version, the version of its data format, once all members have
+// supported a higher one for storageVersionRaiseDelay. The delay leaves time for a downgrade, and
+// does not apply to a cluster without domains. Only the leader acts.
 func (t *storageVersionTracker) run() {
 	n := t.node
 	for range ticks(n.ctx, n.tuning.storageVersionPollInterval) {
@@ -241,10 +243,10 @@ func compareStorageVersions(peerID string, local, remote peer.Hello) error {
 	return nil
 }
 
-// CheckReleaseCompatible returns an error if this node has found that its release cannot read the
-// cluster's storage version. The error names a release that can. Such a node must not answer DNS
-// queries, because the others continue without it. An undecodable entry does not count, because it
-// may affect all nodes.
+// CheckReleaseCompatible returns an error if this node has found that its release is too old for
+// the cluster's storage version. The error names a release that can read it. Such a node must not
+// answer DNS queries, because the others continue without it. A log entry that merely cannot be
+// decoded causes no error here: it may affect all nodes, and none would then answer DNS.
 func (n *Node) CheckReleaseCompatible() error {
 	if err := n.fence.err(); errors.Is(err, state.ErrReleaseTooOld) {
 		return err

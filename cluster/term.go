@@ -48,7 +48,8 @@ type leaderJobRunner struct {
 }
 
 // sync starts or stops the leader's jobs to match this node's role. It is called after each
-// election and also periodically, because Raft reports neither a stalled disk nor a tripped fence.
+// election and also periodically, because Raft reports neither a stalled disk nor that a failure
+// has taken the node out of Raft.
 func (r *leaderJobRunner) sync() {
 	n := r.node
 	r.mu.Lock()

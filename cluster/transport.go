@@ -119,7 +119,8 @@ func (t *raftTransport) InstallSnapshot(
 	return t.NetworkTransport.InstallSnapshot(id, target, args, resp, data)
 }
 
-// ensureVerified calls verifyFollower unless it has already succeeded for the follower in term.
+// ensureVerified returns an error unless this leader's log contains all entries that the follower
+// id has applied. It asks the follower until that check has succeeded once in term.
 func (t *raftTransport) ensureVerified(id raft.ServerID, term uint64) error {
 	t.mu.Lock()
 	verified := t.verifiedTerms[id] == term
@@ -399,7 +400,9 @@ func (t *raftTransport) checkRPC(rpc raft.RPC) error {
 }
 
 // checkSnapshotIndex rejects a snapshot that is older than this node's state. The current leader
-// never sends one. A former leader might, and would roll the state back.
+// never sends one. A former leader might, and would roll the state back. The check is skipped if
+// hasSupersededTail is set, which means that lastLogIndex refers to entries that an earlier
+// snapshot has replaced.
 func checkSnapshotIndex(index, lastLogIndex, appliedIndex uint64, hasSupersededTail bool) error {
 	if !hasSupersededTail && index < min(lastLogIndex, appliedIndex) {
 		return fmt.Errorf("rejecting snapshot at index %d: this node has applied index %d", index, appliedIndex)

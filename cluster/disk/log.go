@@ -62,7 +62,9 @@ const DamagedDataAdvice = "if the other nodes have a leader, replace this node w
 	"otherwise, run: authd node recover"
 
 // ErrApplied is passed to [Config.OnFailure] if Raft tries to delete entries that the node has
-// applied and that no snapshot covers. They were committed, so no leader can lack them.
+// applied and that no snapshot covers. Applied entries are committed, and Raft guarantees that
+// every leader has all committed entries. So the attempt shows that this node's log and the
+// leader's have different histories.
 var ErrApplied = errors.New("the entries have been applied")
 
 // openLog opens raft.db. If another process holds the file, the error says so.
@@ -231,8 +233,10 @@ type baseSnapshot struct {
 	supersededTailEnd uint64 // last index of a superseded tail; 0 after the next append
 }
 
-// synthesizeEntry fills in l and returns true if index is the snapshot's last entry or belongs to
-// the superseded tail. An entry of the tail gets term 0, which no leader has, so Raft deletes it.
+// synthesizeEntry makes up a log entry that Raft expects although a snapshot has replaced it. It
+// fills in l and returns true in two cases: index is the last entry that the snapshot covers, or it
+// lies in the part of the old log that extended beyond the snapshot. An entry of the second kind
+// gets term 0. No leader has that term, so Raft sees a conflict and deletes the entry.
 func (b *baseSnapshot) synthesizeEntry(index uint64, l *raft.Log) bool {
 	switch {
 	case index == b.index && index > 1:

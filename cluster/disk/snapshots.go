@@ -216,9 +216,11 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	return nil, nil, fmt.Errorf("opening snapshot %s: not found", id)
 }
 
-// verifyBeforeSend verifies a listed snapshot before the leader sends it. If it has been corrupted
-// on disk, the follower would reject it again and again. A corrupt snapshot stays listed, because
-// the log that follows the older one may have been compacted.
+// verifyBeforeSend verifies the checksums of a snapshot before the leader sends it. If it has been
+// corrupted on disk, the follower would reject it again and again. In that case verifyBeforeSend
+// returns an error, and notes that this node must write a new snapshot. It does not hide the
+// corrupt one from Raft, which would fall back on an older snapshot, although the log entries after
+// that one may already be deleted.
 func (s *Snapshots) verifyBeforeSend(meta *raft.SnapshotMeta) error {
 	s.mu.Lock()
 	listed := s.usableIDs[meta.ID]
@@ -244,8 +246,8 @@ func (s *Snapshots) verifyBeforeSend(meta *raft.SnapshotMeta) error {
 	return fmt.Errorf("cannot send snapshot %s, so this node will write a new one: %w", meta.ID, err)
 }
 
-// IsCorrupt reports whether a snapshot that a follower needs has turned out to be unreadable. The
-// condition clears when this node writes a new snapshot.
+// IsCorrupt reports whether a snapshot that a follower needs has turned out to be unreadable. It
+// returns false again once this node writes a new snapshot.
 func (s *Snapshots) IsCorrupt() bool { return s.foundCorrupt.Load() }
 
 // openStateFile opens the state file of a snapshot and checks its size. It bypasses

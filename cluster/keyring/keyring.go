@@ -57,8 +57,8 @@ func (kr *Keyring) takePair(ctx context.Context, a keys.Algorithm, urgent bool) 
 	return kr.config.PairSource.TakePair(ctx, a)
 }
 
-// GenerateKeys returns one new key per algorithm, sealed for the domain id. If urgent is set, it
-// does not wait for idle CPUs.
+// GenerateKeys returns one new key per algorithm, encrypted so that it can be decrypted only as a
+// key of the domain id. If urgent is set, it does not wait for idle CPUs.
 func (kr *Keyring) GenerateKeys(
 	ctx context.Context, id state.ID, algorithms []keys.Algorithm, urgent bool,
 ) ([]keys.Key, error) {
@@ -75,14 +75,16 @@ func (kr *Keyring) GenerateKeys(
 	return list, nil
 }
 
-// SealImportedKey seals a pair from [keys.ParsePrivate] for the domain id.
+// SealImportedKey encrypts a pair from [keys.ParsePrivate], so that it can be decrypted only as a
+// key of the domain id.
 func (kr *Keyring) SealImportedKey(id state.ID, p *keys.Pair) (keys.Key, error) {
 	k, err := kr.sealPair(id, p)
 	k.Imported = true
 	return k, err
 }
 
-// sealPair seals p for the domain id. [keys.ParsePrivate] or the [keys.PairSource] must have checked p.
+// sealPair encrypts p so that it can be decrypted only as a key of the domain id.
+// [keys.ParsePrivate] or the [keys.PairSource] must have checked p.
 func (kr *Keyring) sealPair(id state.ID, p *keys.Pair) (keys.Key, error) {
 	k := keys.Key{Payload: p.Payload()}
 	compact := p.CompactPrivateKey()
@@ -109,8 +111,9 @@ func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	return p, nil
 }
 
-// OpenCompactKey is like [Keyring.OpenKey], but returns [keys.Pair.CompactPrivateKey], which needs
-// no arithmetic. The caller should clear the result after use.
+// OpenCompactKey is like [Keyring.OpenKey], but returns [keys.Pair.CompactPrivateKey], the form in
+// which the key is stored, and so saves the cost of building a usable key from it. The caller
+// should clear the result after use.
 func (kr *Keyring) OpenCompactKey(d *state.Domain, k keys.Key) ([]byte, error) {
 	compact, err := kr.config.KEKs.Open(k.Binding(d.ID.String()), k.SealedPrivateKey)
 	if err != nil {

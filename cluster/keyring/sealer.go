@@ -24,7 +24,8 @@ const (
 // ErrWrongKEK indicates that a node lacks the cluster's key-encryption key.
 var ErrWrongKEK = errors.New("the KEK is wrong or missing")
 
-// CASealBinding returns the binding with which the private key of the cluster's CA is sealed.
+// CASealBinding returns the associated data with which the private key of the cluster's CA is
+// encrypted. Decryption needs the same value, so no other ciphertext can pass for that key.
 func CASealBinding() keys.SealBinding { return keys.SealBinding{Label: "cluster-authority"} }
 
 // CheckKEK returns the version of the key-encryption key that seals the root secret in st. It
@@ -95,9 +96,11 @@ func (kr *Keyring) seal(b keys.SealBinding, plain []byte) ([]byte, error) {
 	return kr.config.KEKs.SealWithVersion(kr.config.Random, version, b, plain)
 }
 
-// SealingKEKVersion returns the version of the key-encryption key to seal with, or an error that
-// wraps [ErrWrongKEK] if this node must not seal. It is the root secret's version, the only one
-// that the node can check. A KEK rotation reseals the root secret first.
+// SealingKEKVersion returns the version of the key-encryption key (KEK) with which this node must
+// encrypt new keys and secrets. That is the version that encrypts the cluster's root secret: by
+// decrypting that secret, the node can check that its copy of the version is right. If that fails,
+// the error wraps [ErrWrongKEK]. A KEK rotation encrypts the root secret anew before anything else,
+// so new keys get the new version from then on.
 func (kr *Keyring) SealingKEKVersion() (uint16, error) {
 	st := kr.config.State()
 	if v, err := CheckKEK(st, kr.config.KEKs); v != 0 || err != nil {
@@ -106,9 +109,10 @@ func (kr *Keyring) SealingKEKVersion() (uint16, error) {
 	return kr.bootstrapKEKVersion(st), nil
 }
 
-// bootstrapKEKVersion returns the KEK version to seal with while st has no root secret and no CA:
-// the one that the operator selected, or else the most used one. Other nodes may lack a version
-// that was only added to this node's file.
+// bootstrapKEKVersion returns the version of the key-encryption key to encrypt with while st has
+// neither a root secret nor a CA whose version could be used. It chooses the version that the
+// operator selected, or else the one that encrypts the most keys. It takes this node's newest
+// version only as a last resort, because the other nodes may not have that yet.
 func (kr *Keyring) bootstrapKEKVersion(st state.State) uint16 {
 	if v := st.KEKVersion(); v != 0 {
 		return v
@@ -126,10 +130,10 @@ func (kr *Keyring) bootstrapKEKVersion(st state.State) uint16 {
 	return mostUsed
 }
 
-// CheckSealing returns an error if this node cannot seal or open private keys, because its KEK file
-// may belong to another cluster or lack the newest version. It repeats the check after
-// kekCheckInterval, or when the KEK versions change. Each check opens a key of a different domain,
-// so a damaged key is eventually found too.
+// CheckSealing returns an error if this node cannot encrypt or decrypt private keys, because its
+// file of key-encryption keys (KEKs) may belong to another cluster or lack the newest version. It
+// repeats the check after kekCheckInterval, or when the KEK versions change. Each check opens a key
+// of a different domain, so a damaged key is eventually found too.
 func (kr *Keyring) CheckSealing() error {
 	kr.mu.Lock()
 	defer kr.mu.Unlock()
@@ -264,8 +268,9 @@ func (kr *Keyring) CheckKEKCommand() error {
 // nonce.
 const sealedKeyPrefixLen = 14
 
-// Reseal seals a key or secret again, under the given KEK version. The caller sets the fields of the
-// result that name it.
+// Reseal decrypts old, a private key or secret, and encrypts it again with the given version of the
+// key-encryption key. The result does not yet say which key or secret it replaces, so the caller
+// must set those fields.
 func Reseal(
 	keks keys.KEKStore, random io.Reader, version uint16, b keys.SealBinding, old []byte,
 ) (state.ResealedKey, error) {
@@ -278,8 +283,8 @@ func Reseal(
 	return state.ResealedKey{OldCiphertextPrefix: bytes.Clone(old[:sealedKeyPrefixLen]), Sealed: sealed}, err
 }
 
-// ResealDomainKeys reseals the private keys of d that are not under the given KEK version. If some
-// fail, it returns the others with the error.
+// ResealDomainKeys encrypts the private keys of d anew with the given version of the key-encryption
+// key, except those that already use it. If some fail, it returns the others with the error.
 func ResealDomainKeys(
 	keks keys.KEKStore, random io.Reader, version uint16, d *state.Domain,
 ) ([]state.ResealedKey, error) {

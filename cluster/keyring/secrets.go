@@ -78,7 +78,8 @@ func (kr *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 	return nodes.Secret{Name: name, Sealed: sealed}, nil
 }
 
-// SecretSealBinding returns the binding with which the named secret is sealed.
+// SecretSealBinding returns the associated data with which the named secret is encrypted.
+// Decryption needs the same value, so one secret's ciphertext cannot pass for another's.
 func SecretSealBinding(name string) keys.SealBinding {
 	return keys.SealBinding{Owner: name, Label: "platform-secret"}
 }

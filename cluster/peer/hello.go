@@ -45,7 +45,9 @@ type Hello struct {
 	OriginProof uint64 `cbor:"14,keyasint"`
 }
 
-// A LogPosition has the fields of the type with the same name in package state.
+// A LogPosition identifies the last log entry that a node has applied, so that two nodes can
+// compare their histories. It must have the same fields as state.LogPosition, to which callers
+// convert it.
 type LogPosition struct {
 	Index   uint64 `cbor:"1,keyasint"`
 	Term    uint64 `cbor:"2,keyasint"`

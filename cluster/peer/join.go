@@ -54,9 +54,10 @@ func Join(
 	return readFrameLimit(bufio.NewReader(c), reply, maxJoinFrameSize)
 }
 
-// serveJoin serves a join request from a node that has no certificate yet. The connection stays
-// pending, and so can be evicted, until the request has been read; serveJoin then calls
-// removeUnauthenticated. That way idle connections cannot keep a new node from joining.
+// serveJoin serves a join request from a node that has no certificate yet. It calls removePending
+// only once it has read the request. Until then the connection counts as unauthenticated, and the
+// transport may close it to make room for newer ones. That way idle connections cannot keep a new
+// node from joining.
 func (t *Transport) serveJoin(c net.Conn, removePending func()) {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout)

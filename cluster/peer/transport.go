@@ -17,8 +17,9 @@ import (
 // The protocols between nodes, negotiated with ALPN (RFC 7301).
 //
 // A cluster that is restored from a backup has the same CA as the old one, and may have the same
-// addresses. A new version of the protocols keeps the two apart: the old nodes then receive no
-// Hello, whose storage version would make them stop serving DNS.
+// addresses, so nodes of the two may connect. An old node that learns of a storage version that it
+// cannot read stops serving DNS. If the two releases have different version numbers in these names,
+// the TLS handshake fails before the old node can learn that.
 const (
 	protocolRaft = "authd-raft/2"
 	protocolCall = "authd-node/2"
