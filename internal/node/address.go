@@ -179,8 +179,10 @@ func (c *nodeConfig) natAddress() netip.Addr {
 	return netip.Addr{}
 }
 
-// isHiddenByNAT reports whether ip may be a public address of this machine's NAT router. A node
-// whose peer address is private or a host name does not know those addresses, so any may be one.
+// isHiddenByNAT reports whether ip may be a public address of this machine's NAT router, which the
+// node may be unable to reach from inside. If the node's peer address is such an address, only that
+// one counts. Otherwise the node does not know the router's addresses, so every public address
+// counts that it would reach from a private one.
 func (c *nodeConfig) isHiddenByNAT(ip netip.Addr) bool {
 	if own := c.natAddress(); own.IsValid() {
 		return ip == own
@@ -188,8 +190,9 @@ func (c *nodeConfig) isHiddenByNAT(ip netip.Addr) bool {
 	return !ip.IsPrivate() && sourceAddress(netip.AddrPortFrom(ip, dnsPort).String()).IsPrivate()
 }
 
-// propagationCheckAddresses returns the addresses that the other nodes and this one query to check
-// that it serves a change. listener is the address of its first DNS listener.
+// propagationCheckAddresses returns the addresses at which this node's DNS server is queried to
+// check that it serves a change: forPeers by the other nodes, and forSelf by the node itself. They
+// can differ behind NAT. listener is the address of its first DNS listener.
 func (c *nodeConfig) propagationCheckAddresses(listener netip.AddrPort) (forPeers, forSelf netip.AddrPort) {
 	forPeers = listener
 	if a, err := netip.ParseAddrPort(c.DNS.PropagationCheckAddress); err == nil {
@@ -210,7 +213,8 @@ func (c *nodeConfig) propagationCheckAddresses(listener netip.AddrPort) (forPeer
 	return forPeers, netip.AddrPortFrom(loopback(), listener.Port())
 }
 
-// The addresses of a.root-servers.net stand for the Internet.
+// This machine's route to the addresses of a.root-servers.net is taken to be its route to the
+// Internet.
 const (
 	rootServerIPv4 = "198.41.0.4:53"
 	rootServerIPv6 = "[2001:503:ba3e::2:30]:53"

@@ -57,11 +57,11 @@ listen = ["%s"]
 # trusted_logins = ["billing"]
 `
 
-// EnableAgent gives the agent on this machine a token and a configuration, and starts it as a milter.
-// From then on, it is an agent like any other, and the node takes no care of it.
+// EnableAgent gives the agent on this machine a token and a configuration, and starts it as a
+// milter. From then on, the agent runs independently, like one on another machine.
 //
-// EnableAgent keeps the files of an agent that is already set up. It does nothing unless the node has
-// the package's paths.
+// EnableAgent keeps the files of an agent that is already set up. It does nothing unless the node's
+// configuration is at the default path, where the package puts it.
 func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	if in.Config != defaultConfigPath {
 		return nil
@@ -100,8 +100,10 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	return nil
 }
 
-// freeMilterAddress returns the first address for the milter that no program uses. If the agent had
-// OpenDKIM's, it could take it while OpenDKIM restarts, and that program's mail would leave unsigned.
+// freeMilterAddress returns the first loopback address, from usualMilterPort up, at which no
+// program listens. The agent must not be configured with a port that OpenDKIM uses. It could take
+// that port while OpenDKIM restarts, and the mail that OpenDKIM should sign would then leave
+// unsigned.
 func freeMilterAddress(listen func(string, *net.TCPAddr) (*net.TCPListener, error)) (*net.TCPAddr, error) {
 	for port := usualMilterPort; port <= maxMilterPort; port++ {
 		addr := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port}
@@ -117,8 +119,9 @@ func freeMilterAddress(listen func(string, *net.TCPAddr) (*net.TCPListener, erro
 		"Free one, and repeat this command", usualMilterPort, maxMilterPort)
 }
 
-// isAgentSetUp reports whether the agent whose files are in dir has a token there, or may get its
-// credentials in another way than the package's example does.
+// isAgentSetUp reports whether an agent seems to be configured in dir already, so that its files
+// must not be overwritten. That is so if dir has a token file, or an agent.toml that is unreadable
+// or does not name that file as its token_file, as the package's example does.
 func isAgentSetUp(dir string) bool {
 	if fileExists(dir + "/token") {
 		return true

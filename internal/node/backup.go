@@ -196,7 +196,8 @@ func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 	return plain, nil
 }
 
-// readState reads and verifies the whole snapshot. The returned reader can verify the seal.
+// readState reads and verifies the whole snapshot. The returned reader can then verify the HMAC at
+// the end of the backup, which detects a forgery.
 func (b *Backup) readState() (state.State, *cluster.SealStrippingReader, error) {
 	in, err := b.Open()
 	if err != nil {

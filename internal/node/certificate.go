@@ -155,7 +155,8 @@ func (p *process) watchHTTPSPort(ctx context.Context) {
 }
 
 // CheckHTTPSPort returns an error if another web server on this machine would answer the setup
-// links of a platform zone, which begin with baseURL. If that is empty, it assumes the default.
+// links of a platform zone, which begin with baseURL. An empty baseURL means the default URL of the
+// zone apex. No other URL is checked.
 func (in *Installer) CheckHTTPSPort(ctx context.Context, apex, baseURL string) error {
 	return in.config.checkHTTPSPort(ctx, apex, cmp.Or(baseURL, DefaultSetupBaseURL(apex)), nil)
 }
@@ -163,9 +164,11 @@ func (in *Installer) CheckHTTPSPort(ctx context.Context, apex, baseURL string) e
 // DefaultSetupBaseURL returns the URL at which the nodes serve the setup pages of a platform zone.
 func DefaultSetupBaseURL(apex string) string { return "https://setup." + apex }
 
-// checkHTTPSPort requests a file of the setup pages from port 443 of this machine, unless baseURL
-// leads elsewhere. It returns an error if another program answers, and is not a proxy for them. If
-// nothing listens there, that is an error only with listenErr, the reason why the node does not.
+// checkHTTPSPort tests whether setup links work, by requesting a file of the setup pages from port
+// 443 of this machine. It does nothing unless baseURL is the default URL of the zone apex. It
+// returns an error if another web server answers, and does not proxy those pages. If nothing
+// listens on the port, it returns an error only if listenErr, the node's own failure to open the
+// port, is not nil.
 func (c *nodeConfig) checkHTTPSPort(ctx context.Context, apex, baseURL string, listenErr error) error {
 	if strings.TrimSuffix(baseURL, "/") != DefaultSetupBaseURL(apex) {
 		return nil
@@ -220,9 +223,10 @@ func servesSetupPages(ctx context.Context, conn net.Conn, baseURL string) bool {
 	return slices.Contains(resp.Header.Values("Content-Security-Policy"), webui.ContentSecurityPolicy("'none'"))
 }
 
-// openUnlessTaken opens a server that waits for the addresses that this machine does not have yet,
-// as the DNS server does. It does not wait for a port in use, which it would take from a proxy
-// during the proxy's restart.
+// openUnlessTaken opens a server, but fails if another program has one of its ports. Retrying would
+// be harmful, because the node could take the port from a proxy while that restarts. If an address
+// is merely not yet assigned to this machine, the server keeps trying to bind it, as the DNS server
+// does.
 func openUnlessTaken(settings listen.Config) (*listen.Server, error) {
 	for _, addr := range settings.Addrs {
 		ln, err := net.Listen("tcp", addr.String())

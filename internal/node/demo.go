@@ -18,7 +18,7 @@ const (
 )
 
 // devNetworks are the non-public networks that authd dev accepts. Its simulated customers' servers
-// are on loopback, and its pool's tracking host uses documentation addresses (RFC 5737, RFC 3849).
+// are on loopback, and its pool's link host uses documentation addresses (RFC 5737, RFC 3849).
 var devNetworks = []netip.Prefix{
 	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128"),
 	netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32"),
@@ -55,8 +55,9 @@ func demoStubZone(addr netip.AddrPort) dnsprobe.Stub {
 // simulatesCustomers reports whether the node belongs to authd dev without --empty.
 func (c demoConfig) simulatesCustomers() bool { return c.Enabled && c.Tenant != "" }
 
-// keySource returns the source through which the node takes pairs from g. A demo that simulates its
-// customers does not wait for an idle CPU, because no real DNS answer competes with its keys.
+// keySource returns the source from which the node takes new key pairs. Normally that is g, which
+// generates keys that are not urgent only on idle CPUs, so that DNS answers are not delayed. A demo
+// with simulated customers has no real DNS traffic, so its source treats every key as urgent.
 func (c demoConfig) keySource(g *keys.Generator) keys.PairSource {
 	if c.simulatesCustomers() {
 		return eagerGenerator{g}
@@ -64,15 +65,16 @@ func (c demoConfig) keySource(g *keys.Generator) keys.PairSource {
 	return g
 }
 
-// An eagerGenerator treats every pair as urgent.
+// An eagerGenerator generates every key pair at once, as if it were urgent, instead of waiting for
+// an idle CPU.
 type eagerGenerator struct{ *keys.Generator }
 
 func (g eagerGenerator) TakePair(_ context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	return g.TakePairNow(a)
 }
 
-// demoKeyTiming returns the waits of the key life cycle for a demo that simulates its customers, so
-// that no real receiver caches their keys.
+// demoKeyTiming returns shortened waits between the steps of a key's life, for a demo with
+// simulated customers. They are safe there, because no real receiver caches those customers' keys.
 func demoKeyTiming() keys.Timing {
 	return keys.Timing{Cache: 2, PropagationTimeout: 5, Grace: 10, Lease: 5 * 60, Transit: 5 * 60}
 }

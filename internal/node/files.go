@@ -21,9 +21,9 @@ import (
 // directories and the paths in its configuration, so root must not follow them with its own rights.
 // The node could also not open files that belong to root.
 
-// asOwner calls f as the first user other than root who owns one of paths, or as root if there is
-// none. It affects the whole process, and calls may be nested. Unless root runs the program, it only
-// calls f.
+// asOwner calls f with the effective user ID of the owner of the first of paths that root does not
+// own. If there is no such path, it calls f as root. The switch affects the whole process, and
+// calls may be nested. If root did not start the program, asOwner calls f without a switch.
 func asOwner(paths []string, f func() error) (err error) {
 	if os.Getuid() != 0 {
 		return f()
@@ -49,9 +49,10 @@ func asOwner(paths []string, f func() error) (err error) {
 	return err
 }
 
-// groupOf returns the group in which to act as the user uid, who owns a file of the group fileGID.
-// The user need not be in that group, because "chown USER" leaves root's. It serves only for a user
-// whom the system does not list, as in a container.
+// groupOf returns the group ID with which to act as the user uid, which is normally that user's
+// primary group. fileGID is the group of a file that the user owns. It is only a fallback for a
+// user whom the system does not list, as in a container, because "chown USER" leaves a file in
+// root's group.
 func groupOf(uid, fileGID int) int {
 	u, err := user.LookupId(strconv.Itoa(uid))
 	if err != nil {
@@ -61,16 +62,19 @@ func groupOf(uid, fileGID int) int {
 	return gid
 }
 
-// asRoot is for the operator's own files and programs within a call of [asOwner].
+// asRoot calls f as root again, inside a call of [asOwner] that has switched to the node's user. It
+// is for the operator's own files and programs, which that user may be unable to access.
 func asRoot(f func() error) error { return asOwner(nil, f) }
 
-// asNodeUser calls f as the user who controls the configuration file, or else one of dirs.
+// asNodeUser calls f as the node's user, if root runs the program. It takes that to be the user
+// other than root who controls the configuration file, or else the owner of one of dirs.
 func asNodeUser(configPath string, f func() error, dirs ...string) error {
 	return asOwner(append([]string{filepath.Dir(configPath), configPath}, dirs...), f)
 }
 
-// AsConfigOwner calls f as the user who controls the configuration file at path, so that this user
-// cannot direct root to other files. It affects the whole process.
+// AsConfigOwner calls f as the user who controls the configuration file at path, if root runs the
+// program. Otherwise that user could put paths into the configuration that make root read or write
+// any file. It affects the whole process.
 func AsConfigOwner(path string, f func() error) error { return asNodeUser(path, f) }
 
 func setEffectiveUser(uid, gid int) error {
@@ -174,8 +178,9 @@ func replaceFile(path string, content []byte, mode fs.FileMode) error {
 	})
 }
 
-// renewSecretFile writes a secret file. It renames an existing one, and tells the operator, to whom
-// name describes the file.
+// renewSecretFile writes a file that only its owner can read. If a file exists at path, it first
+// renames that with a timestamp, and prints the new path. name says in that message what the file
+// is, such as "KEK file".
 func renewSecretFile(env *cmdenv.Env, name, path string, content []byte) error {
 	previous := path + time.Now().UTC().Format(".20060102T150405.000")
 	if err := os.Rename(path, previous); err == nil {

@@ -86,8 +86,10 @@ func (p *process) startAPI(ctx context.Context) error {
 	return nil
 }
 
-// listenHTTP completes the settings for a configuration section, and opens the server. A node that has
-// data retries in the background, because DNS must not wait.
+// listenHTTP opens the HTTP server of a configuration section, after adding the logger and
+// certificates to settings. If an address cannot be bound, a node that started with data reports
+// the problem and retries in the background, because its DNS service must start anyway. A new node
+// fails.
 func (p *process) listenHTTP(section string, plainHTTP bool, settings listen.Config) (*listen.Server, error) {
 	explain := func(err error) error {
 		if errors.Is(err, syscall.EADDRNOTAVAIL) {

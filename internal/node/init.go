@@ -128,7 +128,8 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	})
 }
 
-// writeBackupEnv makes the nightly backups use recipient. It keeps the operator's other settings.
+// writeBackupEnv writes the environment file of the nightly backups, so that they are encrypted to
+// recipient, an age public key. If the file exists, its other settings stay.
 func (in *Installer) writeBackupEnv(recipient string) error {
 	return withBackupEnv(in.Config, func(path string) error {
 		if fileExists(path) {
@@ -169,10 +170,13 @@ func (in *Installer) existingKEKFile() string {
 	return path
 }
 
-// ensureRecoveryFile returns the keys of a new cluster. If the recovery file exists, they come from
-// there, so that old backups can be restored. Otherwise it creates the file. A KEK that the machine
-// already has takes precedence. So does a backup's CA, ca, which may be zero. neededKEKs holds the
-// versions that a backup needs, if there is one.
+// ensureRecoveryFile returns the keys of a new cluster: its backup key, its key-encryption keys
+// (KEKs) and its CA. If the recovery file at path exists, they come from there, so that old backups
+// can be restored. Otherwise the function generates them, and creates the file.
+//
+// Two sources take precedence over the file: a KEK that the machine already has, and ca, the CA of
+// a backup that is being restored. neededKEKs lists the KEK versions that this backup needs.
+// Without a backup, both arguments are zero.
 func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string, ca nodes.CA, neededKEKs []uint16) (
 	r recoveryFile, keks keys.KEKStore, err error,
 ) {

@@ -256,8 +256,9 @@ func (in *Installer) newConfig(address string) []byte {
 	return fmt.Appendf(nil, configTemplate, in.DataDir, list(in.DNSListen), list(api), pages, peer, kek)
 }
 
-// writeFiles writes the configuration and the files that it names. kek is the content of the KEK
-// file, or nil if the node has its own source. The caller must act as the node's user.
+// writeFiles writes the configuration and the files that it names. kek is the content of the file
+// of key-encryption keys, or nil if the node gets those keys in another way, such as from a
+// command. The caller must act as the node's user.
 func (in *Installer) writeFiles(env *cmdenv.Env, ca nodes.CA, kek []byte) error {
 	kekFile := in.config.Keys.KEKFile
 	if old, _ := readRegularFile(kekFile); kek != nil && !bytes.Equal(old, kek) {

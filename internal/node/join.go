@@ -91,7 +91,9 @@ func (in *Installer) checkListenAddrs() error {
 	return nil
 }
 
-// become makes this machine the node that the cluster has admitted.
+// become writes the configuration and files of the new node, with the ID, address, CA and
+// key-encryption keys that the cluster returned when it admitted this machine. It first sets the
+// data of any old node aside.
 func (in *Installer) become(env *cmdenv.Env, joined cluster.JoinResult) error {
 	if err := in.configure(joined.ID, joined.Address); err != nil {
 		return err

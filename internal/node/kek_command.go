@@ -110,9 +110,10 @@ func parseKEKCommandFlag(flag string) (kekCommand, error) {
 	return c, nil
 }
 
-// runKEKCommandFlag runs the value of --kek-command. Commands other than "authd serve" run only a
-// program given on their command line, because root runs them and the node's user owns the
-// configuration.
+// runKEKCommandFlag runs the program in the value of --kek-command, and returns the key-encryption
+// keys that it prints. Commands other than "authd serve" use this flag, and never run the program
+// that the configuration names. Root runs those commands, and the node's user can edit the
+// configuration, so that user could otherwise make root run any program.
 func runKEKCommandFlag(ctx context.Context, flag string) (keys.KEKStore, error) {
 	c, err := parseKEKCommandFlag(flag)
 	if err != nil {
@@ -311,8 +312,9 @@ func (p *process) awaitKEKCommand(ctx context.Context) {
 	}
 }
 
-// kekFileForJoiningNode returns the contents of the KEK file for a joining node, which writes them
-// to its disk.
+// kekFileForJoiningNode returns the contents of this node's file of key-encryption keys, which a
+// joining node writes to its own disk. It returns an error if this node gets the keys from a
+// command, because they must then stay off all disks.
 func (p *process) kekFileForJoiningNode() ([]byte, error) {
 	if p.kekCommandStore != nil {
 		return nil, errors.New("the KEK comes from keys.kek_command and must not be written to the new node's disk: " +

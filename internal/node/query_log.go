@@ -94,8 +94,10 @@ func (l *queryLog) run(ctx context.Context) {
 	}
 }
 
-// queryRecord returns the log line for q. A CNAME target does not contain the customer's domain, and
-// selectors are reused, so it adds the domain and the key's fingerprint.
+// queryRecord returns the query log's line for q. The queried name is often the target of a
+// customer's CNAME, which does not show the customer's domain, so the line adds that domain. One
+// selector holds different keys over time, so the line also has the fingerprint of the key in the
+// answer.
 func queryRecord(st state.State, q zone.LoggedQuery) slog.Record {
 	r := slog.NewRecord(q.Time, slog.LevelInfo, "query", 0)
 	r.AddAttrs(slog.String("client", q.Client.String()), slog.Bool("tcp", q.TCP),
@@ -115,7 +117,9 @@ func queryRecord(st state.State, q zone.LoggedQuery) slog.Record {
 	return r
 }
 
-// appendLines appends all of lines or nothing. A full file first replaces the older one.
+// appendLines appends lines to the query log, either all of them or none. If the file would exceed
+// half of l.maxSize, it is first renamed to end in ".1", which replaces the older file of that
+// name. appendLines fails if the disk is low on space.
 func (l *queryLog) appendLines(lines []byte) error {
 	// Anyone can make the log grow, so it must stop well before the cluster would refuse writes.
 	// minQueryLogSize covers these lines, and those since the disk was last measured.

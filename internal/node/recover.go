@@ -237,8 +237,10 @@ The stolen DKIM keys still work. Start %s, and continue with docs/how-to/theft.m
 	})
 }
 
-// loadKEKs returns the node's KEKs with a new version. Unless the operator has added that version,
-// it also returns the lines of a KEK file for all versions, and for the new one.
+// loadKEKs returns the node's key-encryption keys (KEKs), including a new version that the thief
+// does not have. With --kek-command, the operator must have added that version at its source, and
+// allLines and newLine are nil. Otherwise loadKEKs generates the version. allLines is then the text
+// of a KEK file with all versions, and newLine the line of the new one.
 func (c *RecoverCompromisedCmd) loadKEKs(
 	ctx context.Context, config *nodeConfig,
 ) (keks keys.KEKStore, allLines, newLine []byte, err error) {
@@ -266,7 +268,9 @@ func (c *RecoverCompromisedCmd) loadKEKs(
 	return keks, allLines, newLine, err
 }
 
-// commit writes the data and the files. After each step, the node's KEK file can decrypt its data.
+// commit writes the recovered data, and the files with the new keys. It orders the steps so that,
+// if it is interrupted after any of them, the node's file of key-encryption keys can still decrypt
+// the node's data.
 func (c *RecoverCompromisedCmd) commit(
 	env *cmdenv.Env, config *nodeConfig, r *cluster.Recovery, ca nodes.CA, allLines, newLine []byte,
 ) error {

@@ -62,8 +62,10 @@ func readRecoveryFile(path string) (r recoveryFile, err error) {
 	return r, nil
 }
 
-// dropOldKEKs drops the KEK versions that are older than a backup and the CA need, because they may
-// have been stolen. It keeps invalid lines, which are reported when the keys are parsed.
+// dropOldKEKs removes old versions of the key-encryption key from r, because they may have been
+// stolen. It keeps the oldest version that either the CA or a backup needs, and all later ones.
+// needed lists the backup's versions, and if it is empty, nothing is removed. Invalid lines stay,
+// so that they are reported when the keys are parsed.
 func (r *recoveryFile) dropOldKEKs(needed []uint16) {
 	if len(needed) == 0 {
 		return

@@ -104,16 +104,20 @@ func (in *Installer) saveScript(path, script string) error {
 	return CreateSecretFile(path, []byte(script))
 }
 
-// laterChanges is what this machine's data says about the time since a backup.
+// laterChanges holds the changes that were made after a backup was saved. A restore finds them by
+// comparing the backup with the data that this machine's old node left behind.
 type laterChanges struct {
 	moves  []state.Command // see [keepNameServers]
 	kept   *state.Endings  // nil if they are unknown, or left to the script
 	script string          // see [listUndone]
 }
 
-// compareWithOldData returns the changes since backup. With isExact, it leaves the endings to the
-// script. It also makes backup remember the imported keys that were stolen since. Unusable data
-// shows no changes, but does not prevent the restore.
+// compareWithOldData compares a backup with the data of this machine's old node, and returns the
+// changes that were made after the backup. Normally the restore itself keeps later revocations of
+// tokens, suspensions of tenants and thefts of keys. With isExact, those only go into the script
+// that the operator may run afterward. The function also updates backup to remember the imported
+// keys that were stolen since. If the old data is unusable, it finds no changes, but the restore
+// can go on.
 func (in *Installer) compareWithOldData(env *cmdenv.Env, backup *state.State, public netip.Addr, isExact bool) (
 	later laterChanges, err error,
 ) {
@@ -135,8 +139,8 @@ func (in *Installer) compareWithOldData(env *cmdenv.Env, backup *state.State, pu
 	return later, err
 }
 
-// readOldData returns the state of this machine's stopped node. It fails if that is not a later one
-// of the backup's cluster.
+// readOldData returns the state of this machine's stopped node. It fails if that state belongs to
+// another cluster than the backup, or is older than the backup.
 func (in *Installer) readOldData(env *cmdenv.Env, backup state.State) (old state.State, err error) {
 	if !in.IsNode() {
 		return old, errors.New("there is none")
@@ -165,10 +169,12 @@ func (in *Installer) readOldData(env *cmdenv.Env, backup state.State) (old state
 	return old, err
 }
 
-// continuesBackup reports whether old, a later state of the same cluster, has all of the backup's
-// changes. After the restore of an earlier backup it does not, and the tokens that it lacks would
-// look revoked. If its audit log no longer reaches back to the backup, it is assumed to have them
-// unless a restore or a recovery lies between the two.
+// continuesBackup reports whether old, a later state of the same cluster, includes all of the
+// backup's changes. It does not if the cluster was meanwhile restored from an even earlier backup.
+// Comparing the two would then mislead: tokens that old never had would look revoked.
+//
+// The function looks for the backup's last audit event in old. If old has already dropped that
+// event, it assumes true, unless the cluster was restored or recovered in between.
 func continuesBackup(old, backup state.State) bool {
 	seq, want := backup.AuditLog().Head()
 	hash, ok := old.AuditLog().HashAt(seq)
@@ -177,9 +183,10 @@ func continuesBackup(old, backup state.State) bool {
 	return ok && hash == want || !wasRewound && old.AuditLog().LastEvicted() > seq
 }
 
-// keepNameServers returns the commands that give the backup's name servers their addresses in old,
-// and describes them on w. It fails if none would have the address public, because this machine
-// will soon be the only node that runs.
+// keepNameServers keeps a restore from moving name servers back to earlier addresses. It returns
+// the commands that give the backup's name servers the addresses that they have in old, the later
+// state, and describes them on w. After the restore, this machine is the only node. So the function
+// fails if no name server would have this machine's address, public.
 func keepNameServers(w io.Writer, backup, old state.State, public netip.Addr) (moves []state.Command, err error) {
 	var addrs []netip.Addr
 	for s := range backup.PlatformConfig().NameServers() {
@@ -205,7 +212,9 @@ func keepNameServers(w io.Writer, backup, old state.State, public netip.Addr) (m
 	return moves, nil
 }
 
-// backupStamp distinguishes the backup in flags from other files. It is empty if there is none.
+// backupStamp returns a text by which a repeated command recognizes that it restores the same
+// backup in the same way: the file's size and modification time, and whether its keys are dropped.
+// It returns nil if flags name no existing backup.
 func backupStamp(flags InitFlags) []byte {
 	info, err := os.Stat(flags.Restore)
 	if err != nil {
@@ -248,10 +257,14 @@ const withoutKeysWarning = `WARNING: --without-keys drops ALL private keys and s
 The integrity seal was not checked, so the backup may be forged. Revoke any token that you do not know.
 `
 
-// maxEndingsListed limits each list in [listEndings], because an emergency may cover all domains.
+// maxEndingsListed is how many tokens, tenants or domains [listEndings] prints in each of its
+// lists. Without a limit, an emergency for all domains would print every one of them.
 const maxEndingsListed = 50
 
-// listEndings describes e. It quotes what customers or the node's user may have written.
+// listEndings returns a text that tells the operator what a restore will not bring back to life:
+// the tokens that were revoked, the tenants that were suspended or deleted, and the keys that were
+// stolen after the backup. It quotes tenant IDs and notes, because customers or the node's user may
+// have written them.
 func listEndings(e state.Endings) string {
 	var tokens, tenants, deleted, thefts []string
 	for _, t := range e.Tokens {
@@ -305,7 +318,7 @@ func listValidTokens(st state.State) string {
 }
 
 // readBackup returns the state in the backup that flags name. Unless its keys are to be dropped, it
-// checks them and the seal.
+// checks that they can be decrypted, and that the backup's HMAC is valid.
 func (in *Installer) readBackup(env *cmdenv.Env, flags InitFlags) (st state.State, err error) {
 	check := VerifyBackupCmd{File: flags.Restore, KEKFile: in.existingKEKFile(), KEKCommand: in.KEKCommand}
 	switch _, err := readRecoveryFile(flags.RecoveryFile); {

@@ -26,8 +26,9 @@ const (
 )
 
 // These constants apply until DNS is served. Loading produces nearly as much garbage as live data,
-// so the headroom determines the peak. It is small unless the heap is so large that frequent
-// collections would delay the first answer by seconds.
+// so the peak of memory depends on the headroom, by which the heap may grow between two
+// collections. The headroom is small unless the heap is so large that frequent collections would
+// delay the first answer by seconds.
 const (
 	startupHeapHeadroom      = 32 << 20  // bytes
 	largeHeapSize            = 512 << 20 // bytes
@@ -36,8 +37,9 @@ const (
 	startupGCTuneInterval = 20 * time.Millisecond
 )
 
-// These constants control when a node returns its headroom to the operating system. The runtime
-// would keep it indefinitely, although only changes need it: DNS answers allocate nothing.
+// These constants control when an idle node returns unused heap memory to the operating system. The
+// Go runtime would keep that memory indefinitely, although the node needs it only to apply changes:
+// DNS answers allocate nothing.
 const (
 	maxIdleAllocBytes = 512 << 10 // per gcTuneInterval
 	minIdleIntervals  = 5
@@ -84,7 +86,8 @@ func (p *releasePolicy) observe(allocatedBytes uint64) {
 	p.allocatedAtSample = allocatedBytes
 }
 
-// isDue reports whether the process is idle and has enough garbage for a release.
+// isDue reports whether the process is idle and has enough garbage to make it worth returning
+// memory to the operating system.
 func (p *releasePolicy) isDue(liveBytes uint64) bool {
 	garbage := p.allocatedAtSample - p.allocatedAtRelease
 	return p.idleIntervals >= minIdleIntervals && garbage >= max(minReleaseBytes, liveBytes*minReleasePercent/100)

@@ -573,7 +573,7 @@ func (p *process) startKeyGenerator() (keys.PairSource, error) {
 }
 
 // dnsCookieSecretPollInterval is how soon a node adopts newly committed DNS cookie secrets. Until
-// then it treats cookies that other nodes made with them as stale, and still answers.
+// then it treats cookies that other nodes made with them as invalid, and still answers.
 const dnsCookieSecretPollInterval = time.Second
 
 // syncDNSCookieSecrets passes the cluster's DNS cookie secrets to dns, and keeps them up to date in
@@ -602,10 +602,10 @@ const (
 
 var errSpaceFreed = errors.New("the full disk has space again: restart this node to resume replication")
 
-// watchFence ends the process of a fenced node in two cases: its release is too old for the
-// cluster's data, or its full disk has space again. Any other fenced node answers DNS until an
-// operator restarts it, because a read-only disk would prevent the next start, and an undecodable
-// entry would stop every node.
+// watchFence watches for this node to be fenced, that is, to leave Raft after a failure. It then
+// ends the process in two cases: its release is too old for the cluster's data, or its full disk
+// has space again. Any other fenced node answers DNS until an operator restarts it, because a
+// read-only disk would prevent the next start, and an undecodable entry would stop every node.
 func (p *process) watchFence(ctx context.Context) {
 	select {
 	case <-p.node.Fenced():
@@ -648,8 +648,9 @@ func sleep(ctx context.Context, d time.Duration) bool {
 // nodeRemovalPollInterval is how often a node checks whether it was removed.
 const nodeRemovalPollInterval = time.Second
 
-// errStillMember ends a process that closed its DNS listeners, so that its supervisor starts a new
-// one.
+// errStillMember ends the process of a node that closed its DNS listeners because it seemed to be
+// removed from the cluster, but has since heard from a leader. The supervisor then starts a new
+// process, which serves DNS again.
 var errStillMember = errors.New("this node is a member of the cluster again: restart it to resume serving DNS")
 
 // markRemoved logs that the node was removed, and makes its status report reason.
@@ -658,8 +659,9 @@ func (p *process) markRemoved(reason string) {
 	p.logger.Error("this node was removed from the cluster and does not serve DNS", "reason", reason)
 }
 
-// watchRemoval closes the DNS listeners once the node learns that it was removed, and ends the
-// process if a leader contacts it after all.
+// watchRemoval closes the DNS listeners once the node learns that it was removed from the cluster.
+// If a leader contacts the node later, it is a member after all. watchRemoval then ends the
+// process, so that its supervisor starts a new one, which serves DNS again.
 func (p *process) watchRemoval(ctx context.Context) {
 	for sleep(ctx, nodeRemovalPollInterval) {
 		if p.removalReason.Load() != nil {

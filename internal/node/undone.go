@@ -27,8 +27,10 @@ authd() { command authd "$@" || failed="$failed
 
 `
 
-// undoneImport imports each valid row, so that one tenant's cannot keep out the others. The dry run
-// then fails if a row was skipped.
+// undoneImport defines the shell function with which the script for after a restore imports the
+// domains that the backup lacks. The function skips invalid rows, so that one tenant's bad row
+// cannot keep out the other domains. It then repeats the import as a dry run, which fails if a row
+// was skipped, and adds that to the script's list of failures.
 const undoneImport = `import_domains() {
   rows=$(cat)
   authd domain import - --skip-invalid <<END
@@ -51,9 +53,11 @@ const postponedWarning = `WARNING: the domains marked "Postponed" in this script
 	`because they would not get their records back. First repeat the changes to zones, name servers, pools ` +
 	`and the brand label that preceded each of them. Then import it as in docs/how-to/rebuild.md.`
 
-// listUndone returns the endings that a restore must keep, and a shell script that repeats the other
-// urgent changes that led from backup to old. A restore never applies those by itself, because one
-// of them may be its reason. With isExact, that holds for the endings too, and kept is nil.
+// listUndone finds the changes that a restore of backup would undo, by comparing it with old, a
+// later state of the cluster. kept holds those that the restore must preserve: revoked tokens,
+// suspended or deleted tenants, and stolen keys. script is a shell script that repeats the other
+// urgent changes. The operator reviews and runs it, because one of those changes may be the very
+// reason for the restore. With isExact, all changes go into the script, and kept is nil.
 func listUndone(backup, old state.State, isExact bool) (kept *state.Endings, script string) {
 	s := undoneScript{backup: backup, old: old, enabled: map[string]bool{}}
 	ended := old.EndedSince(backup)
@@ -61,7 +65,8 @@ func listUndone(backup, old state.State, isExact bool) (kept *state.Endings, scr
 		kept = &ended
 		s.backup = backup.WithEndings(state.Endings{Tenants: ended.Tenants})
 	}
-	// These come first, because they decide which suspensions must pause.
+	// Build the domains' commands first. A suspended tenant's domains cannot be changed, so those
+	// commands decide which suspensions the script must lift for a while.
 	s.updateDomains()
 	s.importDomains()
 	domainLines := s.text.String()
@@ -84,8 +89,9 @@ func listUndone(backup, old state.State, isExact bool) (kept *state.Endings, scr
 	return kept, s.text.String() + undoneFooter
 }
 
-// An undoneScript builds the script of [listUndone]. Root runs it, while customers and the node's
-// user control the states, so none of their text may reach the shell unquoted.
+// An undoneScript builds the shell script that repeats the changes that a restore has undone (see
+// [listUndone]). Root runs it, while customers and the node's user control the states, so none of
+// their text may reach the shell unquoted.
 type undoneScript struct {
 	backup, old  state.State
 	text         strings.Builder
@@ -132,8 +138,10 @@ func (s *undoneScript) listNewerTokens() {
 
 const emergencyCommand = "authd rotation start-emergency --reason 'stolen before the restore'"
 
-// repeatEmergencies covers each key at most once, because a second emergency would count its
-// successor as stolen. It includes the backup's next keys, because they may have signed since.
+// repeatEmergencies adds the commands that repeat the emergencies that took place after the backup.
+// They cover each key at most once, because a second emergency would treat the replacement key as
+// stolen too. They include the keys that were only next keys in the backup, because those may have
+// signed, and been stolen, since.
 func (s *undoneScript) repeatEmergencies(thefts []state.Theft) {
 	isForAll := false
 	for _, r := range s.old.EmergenciesSince(s.backup) {
@@ -155,8 +163,9 @@ func (s *undoneScript) repeatEmergencies(thefts []state.Theft) {
 	}
 }
 
-// spareImportedKeys reports whether a theft spared an imported key, which other tenants may share.
-// If so, it repeats the emergency for each of the domain's other keys.
+// spareImportedKeys reports whether the domain of t has an imported key that was not stolen. Other
+// tenants may share such a key, so the script must not declare it stolen along with the rest. If
+// there is one, the function adds an emergency command for each of the domain's other keys.
 func (s *undoneScript) spareImportedKeys(t state.Theft) bool {
 	d, _ := s.backup.Domain(t.Domain)
 	var spared []string
@@ -179,7 +188,9 @@ func (s *undoneScript) spareImportedKeys(t state.Theft) bool {
 	return true
 }
 
-// admitTenants adds the newer tenants, and ends suspensions. An ID may begin with a hyphen.
+// admitTenants adds the script's commands that create the tenants that are newer than the backup,
+// and that lift suspensions. Some are lifted only until [undoneScript.suspendTenants] renews them.
+// Each command has "--" before the tenant's ID, which may begin with a hyphen.
 func (s *undoneScript) admitTenants() {
 	for t := range s.old.Accounts().Tenants("") {
 		if was, ok := s.backup.Accounts().Tenant(t.ID); !ok {
@@ -195,8 +206,10 @@ func (s *undoneScript) admitTenants() {
 	}
 }
 
-// suspendTenants also suspends deleted tenants, which cannot be deleted while they have domains.
-// Root runs the script, so it must say which suspensions were the application's.
+// suspendTenants adds the script's commands that suspend tenants as they were before the restore. A
+// tenant that was deleted after the backup is suspended too, because it cannot be deleted while it
+// has its restored domains. A suspension by root would count as an administrator's, so the commands
+// for those that the application had made have the flag --as-application.
 func (s *undoneScript) suspendTenants() {
 	for t := range s.old.Accounts().StoredTenants() {
 		was, existed := s.backup.Accounts().Tenant(t.ID)
@@ -213,7 +226,8 @@ func (s *undoneScript) suspendTenants() {
 	}
 }
 
-// updateDomains restores, changes, deletes or checks the backup's domains.
+// updateDomains adds the script's commands that repeat what happened to the backup's domains after
+// it was saved. They restore, change, delete or verify those domains.
 func (s *undoneScript) updateDomains() {
 	for was := range s.backup.Domains(state.ID{}) {
 		d, exists := s.old.Domain(was.ID)
@@ -243,9 +257,10 @@ func (s *undoneScript) updateDomains() {
 	}
 }
 
-// revivesKeys reports whether was, which is gone, may have been purged to end its keys, and the
-// script leaves them in DNS. [undoneScript.importDomains] repeats a purge only for a successor that
-// it can import.
+// revivesKeys reports whether a restore would put keys back into DNS that an operator may have
+// removed on purpose. was is a domain of the backup that no longer existed before the restore, and
+// so may have been purged. The result is false if it was never verified, if it simply expired, or
+// if a domain has replaced it for which [undoneScript.importDomains] repeats the purge.
 func (s *undoneScript) revivesKeys(was *state.Domain) bool {
 	hasExpired := was.DeleteAt != 0 && was.DeleteAt <= s.old.Time()
 	isReplaced := slices.ContainsFunc(s.old.TenantDomainsNamed(was.Tenant, was.Name), func(d *state.Domain) bool {
@@ -254,7 +269,10 @@ func (s *undoneScript) revivesKeys(was *state.Domain) bool {
 	return !was.WasNeverVerified() && !hasExpired && !isReplaced
 }
 
-// repeatSettings gives was those settings of d on which the customer's records depend.
+// repeatSettings adds the script's commands that change was, a domain in the backup, to match d,
+// the same domain just before the restore. They cover the settings on which the customer's records
+// depend: the bounce host, the link host and the DMARC policy. A changed mode or name gets only a
+// comment for the operator.
 func (s *undoneScript) repeatSettings(was, d *state.Domain) {
 	if d.Mode != was.Mode || d.Name != was.Name {
 		s.addLine("# Choose the mode again on this domain's setup page, and then its hosts: %s", importRow(d))
@@ -272,7 +290,8 @@ func policyCommand(d *state.Domain) string {
 	return fmt.Sprintf("authd domain set %s --dmarc-policy=%s # %s", d.ID, quoteShell(d.DMARC), d.Name.Host())
 }
 
-// importDomains adds the newer domains with their IDs, so that their customers' records stay valid.
+// importDomains adds the script's commands that import the domains that are newer than the backup.
+// Each keeps its ID, so that their customers' records stay valid.
 func (s *undoneScript) importDomains() {
 	var rows, policies []string
 	for d := range s.old.Domains(state.ID{}) {
@@ -309,8 +328,10 @@ func (s *undoneScript) importDomains() {
 	}
 }
 
-// importKeepsRecords reports whether the backup, after purges, would give d the same records. Wrong
-// ones could not be corrected, because a domain's records never change and its ID is never reused.
+// importKeepsRecords reports whether importing d into the restored backup, after the commands in
+// purges, would give d the records that its customer has already added to their DNS. If not, the
+// script must not import d. The mistake could not be corrected, because a domain's records never
+// change and its ID is never reused.
 func (s *undoneScript) importKeepsRecords(d *state.Domain, purges []state.Entry) bool {
 	add := state.AddDomain{ID: d.ID, Name: d.Name, Mode: d.Mode, Tenant: d.Tenant, Pool: d.Pool, DMARC: d.DMARC}
 	if d.Mode == zone.ModeCNAME {
@@ -324,8 +345,10 @@ func (s *undoneScript) importKeepsRecords(d *state.Domain, purges []state.Entry)
 	return ok && slices.Equal(added.CustomerRecords(), d.CustomerRecords())
 }
 
-// purgePredecessor repeats and returns the purge that made room for d. Other purges become mere
-// deletions, which the operator can still undo.
+// purgePredecessor handles a domain of the backup that was later purged, and replaced by d with the
+// same tenant, name and mode. It adds a command to the script that repeats the purge, which makes
+// room for d, and returns the equivalent log entries. For other purged domains, the script uses an
+// ordinary deletion, which the operator can still undo.
 func (s *undoneScript) purgePredecessor(d *state.Domain) (purges []state.Entry) {
 	for _, was := range s.backup.TenantDomainsNamed(d.Tenant, d.Name) {
 		if _, exists := s.old.Domain(was.ID); !exists && was.Mode == d.Mode {
