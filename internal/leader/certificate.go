@@ -148,8 +148,8 @@ func (c *certRenewer) run() {
 }
 
 // issues returns an issue that says why the certificate is missing or overdue, or nil. Applications
-// may need the certificate to reach the API, so the issue counts as breaking mail shortly before it
-// expires.
+// may need the certificate to reach the API, so shortly before the certificate expires, the issue
+// is marked as one that breaks mail.
 func (c *certRenewer) issues() []cluster.Issue {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -74,8 +74,9 @@ const (
 	maxCountedWaits = 10_000
 )
 
-// A keyJob proposes [state.AdvanceDomain] for the domains that are due. Its fields only set the
-// pace, so a new leader loses nothing by starting without them.
+// A keyJob moves keys through their life cycle, by proposing [state.AdvanceDomain] for each domain
+// whose next step is due. Its fields only set the pace, so a new leader loses nothing by starting
+// without them.
 type keyJob struct {
 	term        *job.Term
 	keyring     Keyring
@@ -119,8 +120,9 @@ func newKeyJob(
 	}
 }
 
-// takeSteps advances bulk rotations, and the domains that need no fresh key. It returns the time
-// until the next round.
+// takeSteps runs one round of the key steps that need no newly generated key, such as a switch to
+// the next key or a revocation. It also continues bulk rotations. It returns the time until the
+// next round.
 func (j *keyJob) takeSteps(st state.State) time.Duration {
 	// A bulk rotation or a change of policy can affect too many domains for one command. So each of
 	// these commands, called a sweep, visits the next batch of domains, and the job repeats it until
@@ -155,7 +157,8 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 	return j.untilNextTask(st)
 }
 
-// publishKeys advances the domains that need fresh keys. It returns the time until the next round.
+// publishKeys runs one round of generating keys for the domains that need new ones, and proposes
+// the commands that publish them. It returns the time until the next round.
 func (j *keyJob) publishKeys(st state.State) time.Duration {
 	// Each round serves both of these queues, because mail waits for both, and either can take hours
 	// to drain.
@@ -168,8 +171,9 @@ func (j *keyJob) publishKeys(st state.State) time.Duration {
 	return j.untilNextTask(st)
 }
 
-// untilNextTask returns the time until a task is due. A task that is due already is waiting for
-// something else, such as a DNS check, so the job looks again at the next second.
+// untilNextTask returns the time until the next task, a step for some domain's keys, is due. A task
+// that is due already is waiting for something else, such as a DNS check, so the job looks again at
+// the next second.
 func (j *keyJob) untilNextTask(st state.State) time.Duration {
 	at := st.NextTaskAt()
 	if at == 0 {
@@ -179,7 +183,8 @@ func (j *keyJob) untilNextTask(st state.State) time.Duration {
 	return time.Unix(max(at, now.Unix()+1), 0).Sub(now)
 }
 
-// advance proposes one batch from the queue q, and returns the number of domains that changed.
+// advance takes a batch of the domains in the queue q whose next key step is due, generates any
+// keys that they need, and proposes their steps. It returns the number of domains that changed.
 func (j *keyJob) advance(q state.Queue) (changed int) {
 	var proposed []state.Task
 	var commands []state.Command
@@ -226,10 +231,10 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 	return changed
 }
 
-// isReplacingStolenKey reports whether r signs with a stolen key, or may have stopped signing
-// because of one. In the second case, a fresh key may already have taken the slot, which clears its
-// field Stolen. So the function also returns true for every ring that has signed before and has no
-// active key now.
+// isReplacingStolenKey reports whether r, a domain's keys of one algorithm, signs with a stolen
+// key, or may have stopped signing because of one. The second case cannot be read from r: a new key
+// may already have overwritten the stolen one, and its mark Stolen with it. So the function also
+// returns true whenever r has signed before and has no active key now.
 func isReplacingStolenKey(r state.Ring) bool {
 	if active := r.Active(); active >= 0 {
 		return r.Slots[active].Stolen
@@ -237,8 +242,9 @@ func isReplacingStolenKey(r state.Ring) bool {
 	return r.Used
 }
 
-// readyTasks returns the tasks of q for one round, normally the oldest first. It skips those that
-// must wait, and requests the DNS checks that they need.
+// readyTasks returns the tasks of q, each a domain whose next key step is due, for one round,
+// normally the oldest first. It skips those that must wait, and requests the DNS checks that they
+// need.
 //
 // Fresh keys are scarce, so tenants take turns. Tenants that share a quota bucket, as new ones may,
 // also share a turn. Each bucket gets one task before any gets a second. If an agency needs 500
@@ -304,11 +310,12 @@ func (j *keyJob) holdBack(st state.State, q state.Queue, task state.Task, nowUni
 	return needsCheck && !j.dnsChecker.CheckedRecently(d)
 }
 
-// awaitsSecondary reports whether a secondary may lack the next key of d. The state machine
-// normally learns that from the watermark. But the watermark ignores a delegated zone that a
-// secondary rejects (see [nameservers.SecondaryMonitor.Progress]), so the leader must hold back
-// that domain's planned switch. If the secondary is known to be behind, awaitsSecondary also
-// records the task as failed, which leads to an issue.
+// awaitsSecondary reports whether a secondary name server may lack the next key of d, so that the
+// planned switch to that key must wait. Normally the state machine decides that, from the recorded
+// time up to which all name servers have every change. But that time ignores a delegated zone that
+// a secondary rejects (see [nameservers.SecondaryMonitor.Progress]), so the leader must check such
+// a zone itself. If the secondary is known to be behind, awaitsSecondary also records the domain's
+// task as failed, which leads to an issue.
 func (j *keyJob) awaitsSecondary(st state.State, d *state.Domain) bool {
 	if d.Mode != zone.ModeDelegated {
 		return false

@@ -106,8 +106,9 @@ const (
 	resealRetryDelay = time.Second
 )
 
-// reseal reseals a batch of the keys that are not under the current KEK version. It returns the
-// time until the next round.
+// reseal continues a rotation of the key-encryption key: it encrypts a batch of the private keys
+// that still use an older version anew, with the current one. It returns the time until the next
+// round.
 func (j *secretJob) reseal(st state.State) time.Duration {
 	if st.NumKeysToReseal() == 0 {
 		j.resealCursor = state.ID{}
@@ -121,9 +122,10 @@ func (j *secretJob) reseal(st state.State) time.Duration {
 	return 0
 }
 
-// resealBatch proposes the next batch of resealed keys. It returns the domain at which to continue,
-// and false if the caller should back off. After the last domain the cursor returns to zero, to
-// pick up keys that changed behind it.
+// resealBatch proposes the next batch of private keys, encrypted anew with the current
+// key-encryption key. It returns the domain at which to continue, and false if the caller should
+// back off. After the last domain the cursor returns to zero, to pick up keys that changed behind
+// it.
 func (j *secretJob) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
 	if _, err := keyring.CheckKEK(st, j.keks); err != nil {
 		j.term.Logger.Error("resealing private keys", "error", err)
@@ -156,8 +158,8 @@ func (j *secretJob) resealBatch(st state.State, cursor state.ID) (next state.ID,
 	return next, true
 }
 
-// resealCAKey reseals the key of the cluster CA, unless it is already under the current KEK
-// version.
+// resealCAKey returns the private key of the cluster's CA, encrypted anew with the current version
+// of the key-encryption key. It returns nothing if the key already uses that version.
 func (j *secretJob) resealCAKey(st state.State) []state.ResealedKey {
 	a := st.Nodes().CA()
 	if len(a.SealedKey) == 0 || keys.SealingKEKVersion(a.SealedKey) == st.KEKVersion() {

@@ -53,8 +53,9 @@ const (
 	maxPropagationWait = 30 * time.Second
 )
 
-// A watermarkJob records how far the name servers have followed the log. It does nothing unless a
-// key is waiting for them.
+// A watermarkJob asks the name servers up to which time they have every change, and records that
+// time, the watermark, in the replicated state. A new key normally signs only once the watermark
+// has passed its publication. The job does nothing unless a key is waiting for that.
 type watermarkJob struct {
 	term    *job.Term
 	servers serverProgress
@@ -64,14 +65,16 @@ type watermarkJob struct {
 	blockedSince time.Time
 }
 
-// record proposes the marks that st lacks, and returns the time until the next round.
+// record runs one round of the job. If a new key waits for the name servers, it asks them up to
+// which time they have every change, and proposes a command that stores any progress. It returns
+// the time until the next round.
 func (j *watermarkJob) record(st state.State) time.Duration {
 	marks := st.Watermarks()
 	var servers, fastest keys.Time
 	var blocker error
-	// Ask the servers only if no mark covers the newest key, and their answer could move the mark. A
-	// mark cannot be later than the state's time, so once it has reached that time, a tick must come
-	// first.
+	// Ask the servers only if the watermark has not passed the newest key, and their answer could move
+	// it. The watermark cannot be later than the state's time. Once it has reached that time, a
+	// command must first advance the state's time, which is called a tick.
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
 		servers, fastest, blocker = j.servers.upTo(j.term.Context(), st)
 	}
@@ -92,9 +95,13 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	return waited/10 + time.Second - time.Duration(now.Nanosecond())
 }
 
-// nextMarks returns the command that records the servers' progress, and reports whether the job
-// should propose it, because a key waits for it. The state machine ignores a time that shows no
-// progress, such as 0. The command still advances the state's time, so it also serves as a tick.
+// nextMarks returns the command that records up to which time all name servers, and the fastest
+// secondary, have every change. It also reports whether the job should propose the command, because
+// a key waits for it.
+//
+// The state's time moves only with a command, and the recorded times cannot pass it. So the job may
+// also propose the command without any progress, as a tick that only advances the state's time. The
+// state machine ignores a time that shows no progress, such as 0.
 func nextMarks(st state.State, servers, fastest keys.Time, now time.Time) (state.RecordWatermarks, bool) {
 	marks := st.Watermarks()
 	serversMoved := servers > marks.Servers.UpTo()
@@ -118,12 +125,13 @@ type serverProgress struct {
 	secondaries *nameservers.SecondaryMonitor
 }
 
-// upTo returns three results. all is the time on the key clock before which every name server has
-// every change in st. It is 0 if a node does not confirm st, or if nothing is known about a
-// secondary yet. If a server is behind, blocker names it.
+// upTo finds out how far the name servers have caught up with st. Its times are those of
+// [state.State.KeyTime], which is cluster time without its jumps.
 //
-// If the nodes are hidden, fastest is the same time for the secondary that is furthest ahead.
-// Otherwise it is 0.
+// all is the time before which every name server has every change in st. It is 0 if a node does not
+// confirm st, or if nothing is known about a secondary yet. If a server is behind, blocker names
+// it. If resolvers query only the secondaries, fastest is the same time for the secondary that is
+// furthest ahead. Otherwise it is 0.
 func (p serverProgress) upTo(ctx context.Context, st state.State) (all, fastest keys.Time, blocker error) {
 	if blocker = checkNodes(ctx, p.serving, st, p.serving.List()); blocker == nil {
 		all = st.KeyTime()
@@ -173,8 +181,8 @@ func (j *watermarkJob) setBlocker(err error) {
 	j.blocker = err
 }
 
-// wait returns for how long a name server has kept the watermark from moving while a key needs it,
-// and an error that names the server. It returns 0 and nil if no server does.
+// wait returns for how long a name server that makes no progress has kept a new key waiting, and an
+// error that names the server. It returns 0 and nil if no server does.
 func (j *watermarkJob) wait() (time.Duration, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -35,7 +35,8 @@ type withdrawalJob struct {
 	lastIndex     uint64 // the leader's applied index at the previous poll
 }
 
-// A nodeHistory says for how long a node has failed in sum, and has worked since its last failure.
+// A nodeHistory holds the total time for which a node has recently failed the leader's polls, and
+// the time for which it has worked since its last failure.
 type nodeHistory struct{ failed, worked time.Duration }
 
 func (j *withdrawalJob) run() {
@@ -97,7 +98,8 @@ func (j *withdrawalJob) updateHistory(list platform.PublishedNodes, works map[st
 	j.historyByNode = next
 }
 
-// chooseWithdrawals decides anew which nodes in list are withdrawn.
+// chooseWithdrawals decides anew which nodes in list have their addresses left out of DNS answers
+// because they have failed.
 func (j *withdrawalJob) chooseWithdrawals(list platform.PublishedNodes, works map[string]bool) {
 	// Some nodes must stay in DNS, so the job may be unable to withdraw all that have failed. It
 	// prefers those that fail now to those that are recovering. Among those that fail now, it prefers
@@ -132,10 +134,11 @@ func (j *withdrawalJob) chooseWithdrawals(list platform.PublishedNodes, works ma
 
 // findPublishedNodes assigns the name servers' addresses to nodes. An address belongs to the only
 // member that has it as its peer address or on an interface, so anycast and NAT addresses belong to
-// none. A silent or deleted node keeps its addresses until a member has them.
+// none. A node that does not respond, or was deleted, keeps its earlier addresses until a member
+// has them.
 //
-// In the result, a node is marked as withdrawn if the state says so, or if it is new and has taken
-// over the address of a withdrawn node.
+// In the result, a node is marked as withdrawn, which keeps its addresses out of DNS answers, if
+// the state says so, or if it is new and has taken over the address of a withdrawn node.
 func findPublishedNodes(st state.State, members []cluster.MemberStatus) (list platform.PublishedNodes) {
 	owners := make(map[netip.Addr][]string)
 	responding := make(map[string]cluster.MemberStatus)

@@ -86,12 +86,14 @@ func (c *Checker) check(ctx context.Context, budget *dnsprobe.QueryBudget, task 
 func isSilence(f health.Finding) bool { return f.Subject == health.Servers && f.Result == health.Bad }
 
 // admit returns the command that records what a check has seen, after applying two limits. If too
-// many domains have failed this hour, the command leaves the failure unconfirmed, which is called
-// holding it. If the domain has caused too many log entries, the result is checkThrottled, and the
-// caller drops the command. The caller must propose the command if the result is checkChanged.
+// many domains have failed this hour, the command leaves the failure unconfirmed, so that the
+// domain keeps sending. If the domain has caused too many log entries, the result is
+// checkThrottled, and the caller drops the command. The caller must propose the command if the
+// result is checkChanged.
 //
-// Checks that count at once are exempt, because their rate is already limited for each tenant: by
-// the API for requested checks, and by [checkSchedule.allowInnerCheck] for those of inner zones.
+// Checks whose result needs no second check to confirm it are exempt from both limits, because
+// their rate is already limited for each tenant: by the API for requested checks, and by
+// [checkSchedule.allowInnerCheck] for checks of the zones below a delegation that has changed.
 func (c *Checker) admit(task *checkTask, seen health.Check) (state.RecordDNSCheck, checkResult) {
 	st, now := c.term.State(), c.now()
 	d := task.domain

@@ -195,9 +195,9 @@ func listsNewName(prev state.State, d *state.Domain) bool {
 	return ok && slices.ContainsFunc(d.FromNames, func(n dnsdata.Name) bool { return !slices.Contains(old.FromNames, n) })
 }
 
-// checkPredecessors schedules an immediate check of the other verified domains that sign for n. The
-// customer may have replaced their records with those of the domain successor, and their keys must
-// then stop signing.
+// checkPredecessors schedules an immediate check of the verified domains, other than successor,
+// that list n as a From domain. The customer may have replaced their records with those of the
+// domain successor, and their keys must then stop signing.
 func (c *Checker) checkPredecessors(st state.State, n dnsdata.Name, successor state.ID, now unixTime) {
 	listing := st.Sending().DomainsListing(n)
 	c.mu.Lock()
@@ -214,7 +214,7 @@ func (c *Checker) checkPredecessors(st state.State, n dnsdata.Name, successor st
 // checkInnerZones schedules an immediate check of the tenant's zones below d, if the delegation of
 // d has gone or returned since the state prev. For example, resolvers reach eu.send.shop.example
 // through the delegation of send.shop.example. The outer change is already confirmed, so the
-// results for the inner zones count at once.
+// results for the inner zones need no second check to confirm them.
 func (c *Checker) checkInnerZones(prev, st state.State, d *state.Domain, now unixTime) {
 	old, ok := prev.Domain(d.ID)
 	if !ok || old.Health().HasProof() == d.Health().HasProof() {

@@ -29,9 +29,11 @@ func (c *Checker) CheckSoon(id state.ID) {
 	}
 }
 
-// expedite schedules a full check of e for a minute after its last check. A check in the routine
-// lane moves to the recheck lane, unless that is crowded: a bulk rotation expedites every domain,
-// and must not delay the checks for which mail waits. The caller must hold c.mu.
+// expedite schedules a full DNS check of the domain e for a minute after its last check. If the
+// check would wait in the queue of routine checks, expedite moves it to the queue of rechecks,
+// whose results are likely to start or stop mail. It does not do so while that queue is crowded,
+// because a bulk rotation expedites every domain, and must not delay those rechecks. The caller
+// must hold c.mu.
 func (c *Checker) expedite(e *checkEntry) {
 	e.wantsFull = true
 	l := e.awaitedLane()
@@ -42,13 +44,14 @@ func (c *Checker) expedite(e *checkEntry) {
 	c.schedule(e, l, e.attemptedAt.add(minCheckInterval))
 }
 
-// CheckedRecently reports whether the state has the result of a recent full check of d, which a
-// planned switch and the expiry of a pending domain need. If not, it schedules one. It also returns
-// true if d gets no checks.
+// CheckedRecently reports whether the state has the result of a recent full DNS check of d. The
+// leader needs that before a planned switch to the next key, and before it deletes an expired
+// pending domain. If there is none, CheckedRecently schedules one. It also returns true if d gets
+// no checks.
 //
-// A pending domain expires anyway if its last check has been postponed or firewalled for a day. A
-// switch has no such timeout, because the customer may have deleted the next key's record, and
-// their mail would then fail.
+// For a pending domain, it returns true anyway once the check has been postponed, or blocked by a
+// firewall, for a day. A switch has no such timeout, because the customer may have deleted the next
+// key's record, and their mail would then fail.
 func (c *Checker) CheckedRecently(d *state.Domain) bool {
 	st, now := c.term.State(), c.now()
 	if !c.isScheduled(st, d) {

@@ -81,8 +81,8 @@ const (
 	numLanes
 )
 
-// nextCheck returns the lane of d and the time between its checks. It needs only replicated state,
-// so a new leader loses nothing.
+// nextCheck returns the queue (lane) in which the DNS checks of d wait, and the time between them.
+// It derives both from the replicated state, so a new leader computes the same schedule.
 func (s *checkSchedule) nextCheck(d *state.Domain, now unixTime) (lane, time.Duration) {
 	interval := minCheckInterval + (unchangedFor(d, now) / checkBackoffDivisor).Truncate(time.Second)
 	isPendingImport := d.Imported && d.State == state.DomainPending
@@ -134,10 +134,11 @@ func awaitsResult(d *state.Domain, now unixTime) bool {
 	return awaitsRepair || d.Health().UnconfirmedSince() != 0 || d.Health().AwaitsCheck()
 }
 
-// checkGroup returns the group in which the checks of d take turns. A verified domain uses its
-// registered domain, such as shop.example for news.shop.example, because an attacker would have to
-// pay for each further group. But anyone can add a pending domain of any name, so the other domains
-// use their tenant.
+// checkGroup returns the name of the group to which d belongs. Groups take turns in the queues of
+// DNS checks, so that one customer's many domains do not delay the others. A verified domain's
+// group is its registered domain, such as shop.example for news.shop.example, because an attacker
+// would have to pay for each further group. But anyone can add a pending domain of any name, so the
+// group of any other domain is its tenant.
 func checkGroup(d *state.Domain) string {
 	if d.State != state.DomainVerified {
 		return d.Tenant
@@ -185,7 +186,8 @@ type runningCheck struct {
 	done    chan struct{}
 }
 
-// mayBeQuick reports whether a scheduled check of d may end after [dnscheck.CheckQuick].
+// mayBeQuick reports whether a scheduled check of d may use [dnscheck.CheckQuick], which asks only
+// one name server for each record, and skip the full check if those answers match the state.
 func (e *checkEntry) mayBeQuick(d *state.Domain, now unixTime, routineInterval time.Duration) bool {
 	reportsBlindCheck := func(p health.Problem) bool { return p.Code == health.CodeOutboundDNSBlocked }
 	switch {
@@ -207,8 +209,9 @@ func (e *checkEntry) mayBeQuick(d *state.Domain, now unixTime, routineInterval t
 	return d.State == state.DomainPending && now.sub(e.checkedAt) < fullCheckInterval
 }
 
-// awaitedLane returns the lane that e takes if a person or a step of its keys waits for the check.
-// That is its usual lane, except that it is never the slow one.
+// awaitedLane returns the queue (lane) for a DNS check of the domain e if a person or a step of a
+// key rotation waits for the result. That is the domain's usual lane, except that it is never the
+// slow lane of imported and abandoned domains.
 func (e *checkEntry) awaitedLane() lane {
 	if !e.isVerified {
 		return laneUnproven
@@ -235,9 +238,10 @@ func (e *checkEntry) allowWrite(isUrgent bool, now unixTime) bool {
 	return true
 }
 
-// hasSpareWrites reports whether the domain has at least half of its writeBurst left. If not, a new
-// From name gets no immediate check. An application that adds its names one by one would otherwise
-// use up the log entries, and the last names would wait for hours.
+// hasSpareWrites reports whether the domain's DNS checks may still write at least half of the
+// writeBurst log entries that they are allowed at once. If not, a From domain that is newly added
+// to it gets no immediate check. An application that adds From domains one by one would otherwise
+// use up the allowance, and the last ones would wait for hours.
 func (e *checkEntry) hasSpareWrites(now unixTime) bool {
 	return e.writesPaidAt <= now.add(writeBurst/2*writeInterval)
 }
@@ -259,8 +263,8 @@ type checkSchedule struct {
 	windowEnd   unixTime
 }
 
-// update schedules d, or brings its next check forward if a change requires that. A new domain is
-// due at once.
+// update schedules the next DNS check of d, or brings it forward if a change requires that. A new
+// domain is due at once.
 func (s *checkSchedule) update(st state.State, d *state.Domain, now unixTime) *checkEntry {
 	l, interval := s.nextCheck(d, now)
 	e := s.entries[d.ID]
@@ -301,9 +305,9 @@ func nextTurn(id state.ID, interval time.Duration, now unixTime) unixTime {
 	return now + period - (now+offset)%period
 }
 
-// schedule makes e due in lane l no later than the given time. If e is already scheduled, it keeps
-// the earlier time and the lane with the lower number. While a check of e runs, schedule does
-// nothing.
+// schedule makes a DNS check of the domain e due in the queue l, no later than the given time. If
+// one is already scheduled, it keeps the earlier time, and the queue with the lower number. While a
+// check of e runs, schedule does nothing.
 func (s *checkSchedule) schedule(e *checkEntry, l lane, at unixTime) {
 	switch {
 	case e.running != nil:
@@ -325,7 +329,8 @@ func (s *checkSchedule) schedule(e *checkEntry, l lane, at unixTime) {
 	}
 }
 
-// unschedule takes e out of the heap or its lane.
+// unschedule cancels the scheduled DNS check of the domain e, whether that still waits for its time
+// in the heap, or is due and waits in a queue.
 func (s *checkSchedule) unschedule(e *checkEntry) {
 	e.isQueued = false
 	if e.heapIndex >= 0 {
@@ -354,9 +359,10 @@ func (s *checkSchedule) next(l lane, now unixTime) *checkEntry {
 	return nil
 }
 
-// allowInnerCheck reports whether a change of a delegation may cause a check of one more zone below
-// it, and if so, counts the check. Such checks are exempt from the domain's limit on log entries.
-// So the tenant has a limit instead, which works like that of [checkEntry.allowWrite].
+// allowInnerCheck reports whether a change of one of the tenant's delegations may cause an
+// immediate DNS check of one more zone below that delegation, and if so, counts the check. Such
+// checks are exempt from the domain's limit on log entries. So the tenant has a limit instead:
+// innerCheckBurst checks at once, and then one per innerCheckInterval.
 func (s *checkSchedule) allowInnerCheck(tenant string, now unixTime) bool {
 	paidAt := max(s.innerPaidAt[tenant], now).add(innerCheckInterval)
 	if paidAt > now.add(innerCheckBurst*innerCheckInterval) {
@@ -381,8 +387,9 @@ func (s *checkSchedule) allowFailure(e *checkEntry, now unixTime) bool {
 	return s.mayFail[e.group]
 }
 
-// startFailureWindow begins a new hour for [checkSchedule.allowFailure]. It gives the new budget
-// first to the groups whose failures have been held longest.
+// startFailureWindow begins a new hour for [checkSchedule.allowFailure], which limits how many
+// registered domains may have their mail stopped by scheduled checks in each hour. It gives the new
+// hour's allowance first to those whose failures the limit has kept unconfirmed the longest.
 func (s *checkSchedule) startFailureWindow(now unixTime) {
 	registered := map[string]bool{}
 	heldSince := map[string]unixTime{}

@@ -48,8 +48,9 @@ func (c *Checker) Stats() Stats {
 	return stats
 }
 
-// summarize updates the lags and the number of held failures. That takes a scan of all entries, so
-// it does nothing if it has run within the last minute.
+// summarize updates the statistics of how far the DNS checks are behind schedule, and of how many
+// failures stay unconfirmed because of the hourly limit. That takes a scan of all domains, so it
+// does nothing if it has run within the last minute.
 func (c *Checker) summarize(now unixTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

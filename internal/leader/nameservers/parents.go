@@ -345,10 +345,11 @@ func (m *ParentMonitor) Issues(now time.Time) (list []cluster.Issue) {
 	return list
 }
 
-// deadAddressIssues returns an issue for each address of a name server that seems to be a lost
-// machine's: it neither answers nor belongs to a node. Behind NAT, no public address belongs to a
-// node. So the function reports an address only if another name server of the same IP family does
-// have a node's address.
+// deadAddressIssues returns an issue for each address of a name server that probably belonged to a
+// machine that is gone: the address does not answer, and is no node's peer address. Behind NAT,
+// however, that can be true of a working address, because nodes have only private ones. So the
+// function reports an address only if some published address of the same IP family is a node's,
+// which shows that there is no NAT.
 func (m *ParentMonitor) deadAddressIssues(
 	st state.State, apex dnsdata.Name, unreachable []unreachableServer,
 ) (list []cluster.Issue) {
@@ -474,9 +475,9 @@ func (h *zoneHealth) isFailing(now time.Time) bool {
 	return isCurrent && h.numConsecutiveFailures >= failedChecksUntilZoneDown
 }
 
-// isDown reports whether this node has found p to be unresolvable. A firewall may keep the nodes
-// from their public addresses, so the lack of an answer counts only if the zone has resolved
-// before.
+// isDown reports whether this node's checks show that resolvers cannot resolve the platform zone p.
+// A firewall may keep the nodes from reaching their own public addresses, although resolvers can.
+// So mere timeouts count only if the zone has resolved before.
 func (h *parentCheckHistory) isDown(p *platform.Zone, now time.Time) bool {
 	isConvincing := p.HasEverResolved || !h.lastAnsweredCheck.downOnlyByTimeouts
 	return h.health.isFailing(now) && isConvincing

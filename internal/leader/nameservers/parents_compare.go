@@ -423,8 +423,9 @@ func (ch *Checker) queryAddressesMissingFromGlue(
 }
 
 // glueMismatchRemedy returns the advice for a name server whose glue differs from its configured
-// addresses. If the configuration appears to be right, that is defaultRemedy, the change to make at
-// the registrar.
+// addresses. Normally that is defaultRemedy, the change to make at the registrar. But if authd does
+// not answer at a configured address that the glue lacks, the advice is to correct that address or
+// start its server first.
 func (c *ParentCheck) glueMismatchRemedy(
 	st state.State, view *zone.ParentView, s expectedNameServer, glue []netip.Addr, defaultRemedy string,
 ) string {

@@ -239,9 +239,10 @@ func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Seconda
 	return nil
 }
 
-// minRRSIGValidityLeft is the least remaining validity of an SOA record's signature while the
-// signing secondary works, because it re-signs a week before expiry. The signatures of other
-// records are older, and expire up to a week earlier.
+// minRRSIGValidityLeft is the threshold below which the remaining validity of an SOA record's
+// DNSSEC signature shows a fault. The secondary that signs the zone renews signatures a week before
+// they expire, so while it works, more than this remains. The signatures of other records are older
+// than the SOA's, and expire up to a week earlier.
 const minRRSIGValidityLeft = 6 * 24 * time.Hour
 
 // checkSignatureExpiry adds a difference for each secondary address whose signatures are missing or
@@ -314,9 +315,10 @@ func dsCachedUntil(st state.State, apex dnsdata.Name, now time.Time) time.Time {
 	return time.Time{}
 }
 
-// parentStatusChanges returns the commands that update the recorded parent status of the platform
-// zones. That status is replicated because it matters for two days, during which the leader may
-// change.
+// parentStatusChanges returns the commands that record what has changed in the delegations of the
+// platform zones: whether the parent has a DS record, whether all listed servers sign, and whether
+// the zone has resolved. Resolvers may cache a delegation for two days, during which the leader may
+// change, so these facts go into the replicated state.
 func (m *ParentMonitor) parentStatusChanges(st state.State) (list []platform.RecordParentStatus) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

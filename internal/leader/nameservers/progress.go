@@ -5,16 +5,18 @@ import (
 	"authd/state/platform"
 )
 
-// A SecondaryProgress says how far a secondary has followed the log. Its Secondary has only the
-// addresses whose answers count, and the caller must not modify it.
+// A SecondaryProgress says up to which time a secondary name server has all changes. Its field
+// Secondary omits the addresses of an IP family to which this node has no route. The caller must
+// not modify that field.
 type SecondaryProgress struct {
 	*platform.Secondary
 	SyncedUntilUnix int64 // cluster time before which it has all changes, or 0
 }
 
-// Progress returns the secondaries that keys must wait for, as of their last polls. Those are the
-// ones that resolvers may query, and the ones about to join the NS records, which must have every
-// key that signs by then. A secondary that is moving to new addresses may appear twice.
+// Progress returns the secondary name servers that must have a new key before it may sign, each
+// with the time up to which it had all changes at its last poll. Those are the ones that resolvers
+// may query, and the ones about to join the NS records, which must have every key that signs by
+// then. A secondary that is moving to new addresses may appear twice.
 //
 // The times leave out a delegated zone that a secondary has rejected for five minutes, so that one
 // customer cannot hold up the keys of all others. [SecondaryMonitor.CheckCopies] covers such a

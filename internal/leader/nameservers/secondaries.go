@@ -98,8 +98,8 @@ func (s SecondaryState) IsRejectingZone(nowUnix int64) bool {
 }
 
 // hasChange reports whether the secondary has a change that was made at the given cluster time. It
-// does if it has reached the current serial, or is synced beyond that time. The serial argument is
-// the zone's serial on the calling node.
+// does if its copy of the zone has reached serial, the zone's current serial on the calling node,
+// or if it is known to have all changes up to a later time.
 func (s SecondaryState) hasChange(atUnix int64, serial uint32) bool {
 	hasSerial := s.Zone != zone.CatalogName && s.Serial != 0 && !isLaterSerial(serial, s.Serial)
 	return hasSerial || s.SyncedUntil > atUnix
@@ -332,9 +332,9 @@ func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (li
 	return list
 }
 
-// setPrimarySerial records the zone's serial on the nodes, and updates since when the secondary is
-// behind and until when it is synced. It reports whether the secondary was up to date before, and
-// is behind now.
+// setPrimarySerial records the serial that the zone has on the nodes, and compares the secondary's
+// with it. It updates z.BehindSince, and z.SyncedUntil, the time up to which the secondary has all
+// changes. It reports whether the secondary was up to date before, and is behind now.
 func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, now time.Time) (fellBehind bool) {
 	wasCurrent := z.Serial != 0 && !z.isBehind()
 	z.PrimarySerial = p.Serial
@@ -500,10 +500,12 @@ func effectiveAddresses(addresses []netip.Addr, isUnreachable func(netip.Addr) b
 	return addresses
 }
 
-// effectiveSecondary returns a copy of sec as new keys see it. The copy has only the addresses that
-// count; see effectiveAddresses. Its ZonesNotYetLoaded omits the zones whose NS records sec is
-// about to join, because keys already wait for it there. If w is nil, effectiveSecondary returns
-// sec itself. The caller must hold the mutex or be the watcher's goroutine.
+// effectiveSecondary returns a copy of sec for deciding whether a new key must wait for that
+// secondary. The copy omits the addresses to which this node has no route; see effectiveAddresses.
+// Keys do not wait for the zones in ZonesNotYetLoaded. So the copy removes from that list the zones
+// whose NS records are about to include sec, where it must already have every key. If w is nil,
+// effectiveSecondary returns sec itself. The caller must hold the mutex or be the watcher's
+// goroutine.
 func (w *secondaryWatcher) effectiveSecondary(sec *platform.Secondary) *platform.Secondary {
 	if w == nil {
 		return sec
@@ -547,8 +549,9 @@ func oldestSerial(results []serialResult) (serial uint32, err error) {
 	return serial, nil
 }
 
-// queryEffectiveSerial returns the oldest serial at the addresses that count. It stores
-// those in w.effectiveAddrs, and returns the errors of the others in ignored.
+// queryEffectiveSerial returns the oldest serial that any of the secondary's addresses has for the
+// zone. It leaves out an IP family to which this node has no route, and returns the errors of those
+// addresses in ignored. It stores the remaining addresses in w.effectiveAddrs.
 func (w *secondaryWatcher) queryEffectiveSerial(
 	sec *platform.Secondary, apex dnsdata.Name,
 ) (serial uint32, ignored string, err error) {
@@ -583,8 +586,9 @@ func unreachableAddrPredicate(view *zone.ParentView) func(netip.Addr) bool {
 // zones. Resolvers query it from then on. A zone that it rejects does not keep it out of the other
 // zones' NS records.
 //
-// The secondary must have every key that may sign. New keys therefore start to wait for it first,
-// and it must then catch up with all changes up to that point.
+// The secondary must have every key that may sign. So this takes two steps. First, the function
+// makes new keys wait for the secondary before they sign. It then adds the secondary once that has
+// all changes up to the first step.
 func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	w.mu.Lock()
 	rejected, healthy := w.rejectedZones()

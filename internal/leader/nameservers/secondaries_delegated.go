@@ -116,8 +116,9 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 }
 
 // updateSyncPoint recomputes the log index and the time up to which the secondary has all changes.
-// On a busy platform, the secondary always lacks the most recent ones, so it is not enough to ask
-// whether any zone is outdated.
+// It takes the earliest point among the delegated zones that are outdated. Waiting until no zone is
+// outdated would not work, because on a busy platform, the secondary always lacks the most recent
+// changes.
 func (w *secondaryWatcher) updateSyncPoint() {
 	if len(w.outdatedZones) > delegatedZonePollBatchSize*maxDelegatedZonePollBatches {
 		return // scanning up to 100,000 zones on every call would be too slow
@@ -132,9 +133,9 @@ func (w *secondaryWatcher) updateSyncPoint() {
 	}
 }
 
-// isOutdatedAlone reports whether z is outdated for a reason of its own. That is assumed if few
-// zones are outdated and the secondary has transferred another zone since, which shows that the
-// server works.
+// isOutdatedAlone reports whether the secondary's copy of the delegated zone z is outdated because
+// of a problem with that zone, rather than with the whole server. That is assumed if few zones are
+// outdated, and the secondary has transferred another zone since z fell behind.
 func (d *delegatedZoneSync) isOutdatedAlone(z outdatedZone) bool {
 	hasTransferredSince := z.outdatedSinceUnix != 0 && d.lastTransferAtUnix >= z.outdatedSinceUnix
 	return hasTransferredSince && len(d.outdatedZones) <= maxZonesOutdatedAlone
@@ -158,7 +159,7 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 
 // CheckCopies reports whether all secondaries that resolvers query are known to have the current
 // version of the delegated zone at apex. If not, behind names one that lacks a change or does not
-// answer. It is empty if the leader has merely not polled the zone yet.
+// answer. behind is empty if the leader has merely not polled the zone yet.
 func (s *SecondaryMonitor) CheckCopies(st state.State, apex dnsdata.Name) (areCurrent bool, behind string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -265,8 +266,8 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsd
 	return z
 }
 
-// statesOfZonesOutdatedAlone returns a SecondaryState for each zone that is outdated alone on the
-// named secondary.
+// statesOfZonesOutdatedAlone returns a SecondaryState for each delegated zone that is outdated on
+// the named secondary although that server transfers other zones.
 func (d *delegatedZoneSync) statesOfZonesOutdatedAlone(name string) (list []SecondaryState) {
 	for apex, z := range d.outdatedZones {
 		if d.isOutdatedAlone(z) {
@@ -284,9 +285,10 @@ func (d *delegatedZoneSync) statesOfZonesOutdatedAlone(name string) (list []Seco
 	return list
 }
 
-// mergeIntoCatalogState adds the outdated zones to s, if s describes the catalog zone, whose state
-// stands for all delegated zones. It leaves out those that are outdated alone, which have states of
-// their own.
+// mergeIntoCatalogState adds the lag of the secondary's outdated delegated zones to s, if s is the
+// state of the catalog zone. That one state summarizes all delegated zones. The function leaves out
+// a zone that is outdated although the secondary transfers other zones, because such a zone is
+// reported in a state of its own.
 func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	if s.Zone != zone.CatalogName {
 		return

@@ -163,8 +163,9 @@ type queuedMessage struct {
 	isDone           bool  // it was accepted, or a notice has replaced it
 }
 
-// A requestLane holds the messages that wait for one of [slotsPerLane]. Tenants take turns, so that
-// one's backlog does not delay the others.
+// A requestLane is a queue of webhook messages, with a count of its requests in progress, which
+// [slotsPerLane] limits. Tenants take turns, so that one tenant's backlog does not delay the
+// others.
 type requestLane struct {
 	fairqueue.RoundRobin[*queuedMessage]
 	numBusy int
@@ -244,7 +245,9 @@ func (w *worker) readNewEvents(st state.State) {
 	w.needsCommit = w.needsCommit || head > w.committed.LastDeliveredSeq+maxCursorLag
 }
 
-// enqueue queues the first attempts of the subscribed events in r.
+// enqueue queues a first delivery attempt for each audit event in the range r to which the webhook
+// subscribes. If some events of r have already left the audit log, it queues a notice that the
+// receiver has missed them.
 func (w *worker) enqueue(st state.State, r accounts.SeqRange, failingSinceUnix int64) {
 	if evicted := st.AuditLog().LastEvicted(); r.First <= evicted {
 		w.announce(st, api.MissedEvents{FirstSeq: r.First, LastSeq: min(r.Last, evicted)})
@@ -304,9 +307,10 @@ func (w *worker) announce(st state.State, missed api.MissedEvents) {
 	w.first.Push("", w.notice)
 }
 
-// send starts a request for each free slot of lane. A request frees its slot when it ends, or after
-// timeout if that is sooner. But a retry that fails keeps its slot for the whole timeout, so that a
-// receiver that is down gets few requests.
+// send starts requests for the webhook messages that wait in lane, which has slotsPerLane slots for
+// concurrent requests. A request frees its slot when it ends, or after timeout if that is sooner.
+// But a retry that fails keeps its slot for the whole timeout, so that a receiver that is down gets
+// few requests.
 func (w *worker) send(st state.State, lane *requestLane, timeout time.Duration) {
 	for lane.numBusy < slotsPerLane && lane.NumBuckets() > 0 && !w.progress.Gone {
 		m := lane.Pop()
