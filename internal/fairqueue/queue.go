@@ -23,9 +23,10 @@ import (
 	"sync"
 )
 
-// A Queue limits how many callers do something at once, such as scanning domains. Waiting buckets
-// are served in round-robin order: if one requests a thousand scans, another waits for one of them,
-// not for all. Urgent requests go first. A Queue is safe for concurrent use.
+// A Queue limits how many callers do something at once, such as scanning domains. Each caller names
+// a bucket, the party on whose behalf it acts, such as a customer's registered domain. Waiting
+// buckets are served in round-robin order: if one bucket requests a thousand scans, another waits
+// for one of them, not for all. Urgent requests go first. A Queue is safe for concurrent use.
 type Queue struct {
 	mu         sync.Mutex // guards the fields below
 	freeSlots  int        // unused slots; 0 while there are waiters
@@ -119,8 +120,9 @@ func (w *waiter) compare(other *waiter) int {
 	return cmp.Compare(w.turn, other.turn)
 }
 
-// A RoundRobin is a queue of items in which the buckets take turns, so that one's backlog does not
-// delay the others. The zero value is empty. It is not safe for concurrent use.
+// A RoundRobin is a queue in which each item belongs to a bucket, such as its tenant. The buckets
+// take turns, so that one bucket's backlog does not delay the others. The zero value is empty. It
+// is not safe for concurrent use.
 type RoundRobin[T any] struct {
 	items   map[string][]T // by bucket, oldest first
 	buckets []string       // the keys of items, the next one first

@@ -6,9 +6,10 @@ import (
 )
 
 // A Semaphore is a non-blocking weighted semaphore that divides a limited quantity, such as memory,
-// among buckets. The first half is first come, first served. Beyond that, a bucket may hold at most
-// an eighth of what is still free. Nothing is denied while there is plenty, and after twenty greedy
-// buckets there is still capacity for the next one. A Semaphore is safe for concurrent use.
+// among buckets, the parties that compete for it, such as customers. The first half is first come,
+// first served. Beyond that, a bucket may hold at most an eighth of what is still free. Nothing is
+// denied while there is plenty, and after twenty greedy buckets there is still capacity for the
+// next one. A Semaphore is safe for concurrent use.
 type Semaphore struct {
 	limit int64
 
