@@ -8,8 +8,9 @@ import (
 	"authd/cluster/disk"
 )
 
-// NeverReachedIndex is a log index that no node ever reaches. A node that must not answer DNS
-// queries waits for it.
+// NeverReachedIndex is a log index that no node ever reaches. A node answers DNS queries only once
+// it has applied the index from [Node.QueryCatchUpIndex], so that method returns this value for a
+// node that must not answer at all.
 const NeverReachedIndex = math.MaxUint64
 
 // QueryCatchUpIndex polls the other members for at most a second, and returns the index that this
@@ -25,7 +26,8 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	applied := n.State().Index()
 	replies := n.Members.pollStatus(ctx, n.Members.listOthers())
 	for n.awaitsCatchUpIndex() && len(replies) == 0 {
-		// Without a reply, a new node would take its first few entries for the whole log.
+		// A new node must wait for a reply. Otherwise it would mistake its first few entries for the
+		// whole log, and answer DNS queries from them.
 		select {
 		case <-time.After(statusRPCTimeout):
 		case <-ctx.Done():

@@ -52,7 +52,8 @@ type Certificates struct {
 	current atomic.Pointer[credentials]
 }
 
-// credentials is the result of the last [Certificates.refresh].
+// credentials holds this node's current certificate and what it knows of the cluster's CA, as the
+// last call of [Certificates.refresh] has left them.
 type credentials struct {
 	keyPair  *tls.Certificate
 	ca       *x509.Certificate // nil if keyPair is a placeholder
@@ -101,7 +102,8 @@ func (c *Certificates) savedKEKVersion() uint16 {
 	return keys.SealingKEKVersion(c.current.Load().savedKey)
 }
 
-// open issues the first certificate, or a placeholder.
+// open issues this node's first certificate. If the node cannot decrypt the CA's key yet, it makes
+// a self-signed placeholder instead.
 func (c *Certificates) open() error {
 	now := c.now()
 	placeholder, err := issueCertificate(nil, nil, c.config.ID, c.config.Hosts, now.Add(-certificateLifetime),
@@ -114,8 +116,8 @@ func (c *Certificates) open() error {
 	return nil
 }
 
-// refresh issues a certificate if one is due, and updates the copy of the sealed CA. Calls must not
-// overlap.
+// refresh issues a certificate if one is due, and updates the copy of the CA in the data directory.
+// Calls must not overlap.
 func (c *Certificates) refresh() {
 	old := c.current.Load()
 	next := *old
@@ -172,7 +174,8 @@ func (c *Certificates) unseal() (*x509.Certificate, *ecdsa.PrivateKey, error) {
 	return nil, nil, cmp.Or(firstErr, readErr)
 }
 
-// saveCA copies the state's CA to [CAFileName] if it has changed and this node can unseal it.
+// saveCA copies the state's CA to [CAFileName] if it has changed and this node can decrypt its
+// private key.
 func (c *Certificates) saveCA(creds *credentials) error {
 	ca := c.state().Nodes().CA()
 	if bytes.Equal(ca.SealedKey, creds.savedKey) {
@@ -214,7 +217,8 @@ func (c *Certificates) needsRenewal(leaf, ca *x509.Certificate) bool {
 	return remaining <= certificateLifetime/3 || issuedWithWrongClock
 }
 
-// checkIssued returns an error if this node has only a placeholder.
+// checkIssued returns an error if this node has no certificate from the cluster's CA, but only a
+// self-signed placeholder.
 func (c *Certificates) checkIssued() error {
 	if creds := c.current.Load(); creds.ca == nil {
 		return fmt.Errorf("this node has no certificate, so it receives no updates and does not vote: %w. "+
@@ -310,8 +314,8 @@ func issueCertificate(
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, err
 }
 
-// isPlaceholder reports whether c looks like the certificate that node id presents while it cannot
-// unseal the CA. Anyone can create such a certificate.
+// isPlaceholder reports whether c looks like the self-signed certificate that node id presents
+// while it cannot decrypt the CA's key. Anyone can create such a certificate.
 func isPlaceholder(c *x509.Certificate, id string) bool {
 	return c.Subject.CommonName == id && c.Issuer.CommonName == id
 }
@@ -405,10 +409,11 @@ func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.Private
 	return ca, key, nil
 }
 
-// sealedKeyPEMType is the PEM block type of the CA's private key, encrypted with the KEK.
+// sealedKeyPEMType is the PEM block type of the CA's private key, encrypted with the key-encryption
+// key.
 const sealedKeyPEMType = "AUTHD SEALED KEY"
 
-// EncodeCA returns the certificate and the sealed key of ca in PEM.
+// EncodeCA returns the certificate and the encrypted private key of ca in PEM.
 func EncodeCA(ca nodes.CA) []byte {
 	return slices.Concat(
 		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Certificate}),

@@ -247,7 +247,8 @@ func (e clockEstimate) corrected(
 	deviating := skewIssues(samples, measuredByOthers, "cluster time")
 	switch jump := offset - measuredByOthers; {
 	case e.settled && jump.Abs() > maxClockSkew && 2*len(deviating) <= len(samples):
-		// Nonvoters contradict the voters, as the second of two nodes can.
+		// Nonvoters contradict the voters' clocks. That can happen in a cluster of two nodes, whose
+		// second node does not vote.
 		e.issues = deviating
 		return e, time.Time{}, false
 	case jump > limit:
@@ -260,7 +261,7 @@ func (e clockEstimate) corrected(
 		return e, target, true
 	case jump < -clockTolerance:
 		e.lead = -jump
-		// The clocks may just have been corrected after the cluster followed them.
+		// The wall clocks may have been wrong, and corrected only after cluster time had followed them.
 		var followed time.Duration
 		if jumps := st.TimeJumps(); jumps.LastEnd > now.Add(-2*maxUnconfirmedDowntime).Unix() {
 			followed = time.Duration(jumps.Last) * time.Second

@@ -79,7 +79,8 @@ func newConsistencyChecker(n *Node) *consistencyChecker {
 	}
 }
 
-// addCheckpoint records the checksum of the state at a checkpoint. The FSM goroutine calls it.
+// addCheckpoint records the checksum of st, the state at a log entry at which all nodes compare
+// their states. The FSM goroutine calls it.
 func (c *consistencyChecker) addCheckpoint(st state.State) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -92,8 +93,8 @@ func (c *consistencyChecker) addCheckpoint(st state.State) {
 	}
 }
 
-// run compares each new checksum with those of the other nodes. If several checkpoints arrive
-// during a comparison, it compares only the last.
+// run compares each newly recorded checksum of this node's state with those of the other nodes. If
+// several are recorded during a comparison, it compares only the last.
 func (c *consistencyChecker) run() {
 	for {
 		select {
@@ -108,7 +109,8 @@ func (c *consistencyChecker) run() {
 	}
 }
 
-// runCheckpointProposer periodically proposes a checkpoint while this node is the leader.
+// runCheckpointProposer periodically proposes a checkpoint, a log entry at which all nodes compare
+// the checksums of their states, while this node is the leader.
 func (c *consistencyChecker) runCheckpointProposer() {
 	for range ticks(c.node.ctx, c.node.tuning.consistencyRetryInterval/4) {
 		if c.node.fence.err() != nil {

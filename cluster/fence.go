@@ -71,8 +71,8 @@ func (f *fence) trip(cause error) {
 	}
 }
 
-// setOnTrip sets the function that runs when the fence trips. If it has already tripped, fn is
-// started immediately.
+// setOnTrip sets the function that runs when a failure takes the node out of Raft. If that has
+// already happened, fn is started immediately.
 func (f *fence) setOnTrip(fn func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -82,7 +82,7 @@ func (f *fence) setOnTrip(fn func()) {
 	}
 }
 
-// err returns the reason why the node is fenced, or nil if it is not.
+// err returns the reason why the node has left Raft after a failure, or nil if it has not.
 func (f *fence) err() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -196,8 +196,8 @@ func (n *Node) waitAppliedUnlessDiverged(ctx context.Context, index uint64) erro
 	return n.WaitApplied(ctx, index)
 }
 
-// fenceSelfAsDiverged takes this node out of the cluster because its checksum differs. A leader
-// first transfers leadership to a voter in the majority.
+// fenceSelfAsDiverged takes this node out of the cluster because the checksum of its state differs
+// from the majority's. A leader first transfers leadership to a voter in the majority.
 func (c *consistencyChecker) fenceSelfAsDiverged(r consistencyReport) {
 	n := c.node
 	cause := &divergedError{

@@ -302,7 +302,8 @@ func (a *applier) applyEntry(l *raft.Log, commands []state.Entry) applyResult {
 	return applyResult{index: l.Index, results: a.batch.Apply(l.Index, commands)}
 }
 
-// recordHistory records the facts about l by which nodes compare their histories.
+// recordHistory records in the state which entry l is, so that nodes can later compare their
+// histories and detect a disk that was rolled back or cloned.
 func (a *applier) recordHistory(l *raft.Log) {
 	a.batch.RecordEntry(l.Index, l.Term, logEntryID(l))
 	switch {

@@ -336,8 +336,8 @@ func (d *duplicateDetector) probe(peerID string, previous, next peerProcess, nex
 	hello, err := n.peerTransport.FetchHello(ctx, peerID, previous.address)
 	if err != nil || hello.ProcessID != previous.id {
 		d.finishProbe(peerID, peerProcess{}, peerProcess{})
-		// The process may be running elsewhere than it advertises. It then has to send a new hello,
-		// which repeats the comparison the other way around.
+		// The previous process may still run, at another address than it advertises. If so, the
+		// disconnect makes it send a new hello, and this node then probes the other process.
 		n.peerTransport.DisconnectProcess(peerID, previous.id)
 		return
 	}

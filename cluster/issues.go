@@ -206,7 +206,7 @@ func (n *Node) Issues() (list []Issue) {
 func (n *Node) noLeaderIssue() Issue {
 	message := n.config.ID + " knows no leader, so it can make no changes. It still answers DNS queries"
 	if index := n.boot.undecodableIndex; n.State().Index() < index {
-		// Without a leader, the node does not reach that entry, and is not fenced.
+		// Without a leader, the node does not apply the undecodable entry, so it has not left Raft yet.
 		message += fmt.Sprintf(". %s cannot decode log entry %d. Install the release that wrote the entry, "+
 			"or skip it with: authd node recover", n.config.ID, index)
 	}

@@ -102,7 +102,8 @@ func caFingerprint(ca []byte) [caFingerprintSize]byte {
 	return [caFingerprintSize]byte(sum[:])
 }
 
-// An invitation is the permission that a join token carries.
+// An invitation is what a node remembers about a join token that it has created, such as which new
+// member may use it.
 type invitation struct {
 	Member
 	expiry time.Time

@@ -173,7 +173,8 @@ func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (
 	case result.hasLeader:
 		r.leaderlessRounds = 0
 	default:
-		// A leader that few nodes can reach is better than none.
+		// Count the rounds without a leader, so that this node campaigns again in the end: a leader that
+		// few nodes can reach is better than none.
 		r.leaderlessRounds++
 		if r.leaderlessRounds >= maxFailedDialBackRounds {
 			r.leaderlessRounds, r.avoidsCandidacy = 0, false

@@ -24,7 +24,8 @@ const (
 func LogAlways(logger *slog.Logger, msg string, args ...any) {
 	r := slog.NewRecord(time.Now(), slog.LevelInfo, msg, 0)
 	r.Add(args...)
-	// Only a Logger compares levels. Like a Logger, ignore a failed write.
+	// Call the handler directly, because only a Logger filters by level. Ignore a failed write, as a
+	// Logger does.
 	_ = logger.Handler().Handle(context.Background(), r)
 }
 

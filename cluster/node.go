@@ -302,15 +302,16 @@ func (n *Node) Leader() string {
 	return string(id)
 }
 
-// isLeader reports whether this node is the leader and is neither fenced nor stalled.
+// isLeader reports whether this node is the leader and can act as one: no failure has taken it out
+// of Raft, and its disk has not stalled.
 func (n *Node) isLeader() bool {
 	return n.raft() != nil && n.fence.err() == nil && n.raft().State() == raft.Leader && !n.isDiskStalled()
 }
 
 // isDiskStalled reports whether a disk write has blocked for so long that this node must not lead.
 // hashicorp/raft would remain the leader forever, because it notices a lost lease only after the
-// write returns (hashicorp/raft issue 503). A fenced node never counts as stalled, because its
-// writes block on purpose.
+// write returns (hashicorp/raft issue 503). A node that has left Raft after a failure never counts
+// as stalled, because its writes block on purpose.
 func (n *Node) isDiskStalled() bool {
 	return n.fence.err() == nil && n.disk.IsStalled(n.tuning.diskStallTimeout)
 }
@@ -469,8 +470,8 @@ type nodeTuning struct {
 	// voterPromotionDelay is how long they must have stayed caught up.
 	certificateCheckInterval, voterPromotionInterval, voterPromotionDelay time.Duration
 	// consistencyCheckInterval is how often the nodes compare their states, and
-	// consistencyRetryInterval replaces it after a split verdict. checksumTimeout is how long the
-	// other nodes may take to reach the checkpoint.
+	// consistencyRetryInterval replaces it after they have found no majority. checksumTimeout is how
+	// long the other nodes may take to reach the checkpoint.
 	consistencyCheckInterval, consistencyRetryInterval, checksumTimeout time.Duration
 	// peerCheckInterval is how often the leader checks the other members.
 	peerCheckInterval time.Duration

@@ -33,7 +33,8 @@ const (
 	proposeRetryDelay = 20 * time.Millisecond
 )
 
-// An Actor identifies the originator of a write for the audit log, and carries the write's options.
+// An Actor identifies the originator of a write, such as a token or a job, for the audit log, and
+// carries the write's options.
 type Actor struct {
 	ID            string // token ID
 	Kind          state.ActorKind

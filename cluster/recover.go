@@ -166,7 +166,8 @@ func (r *Recovery) applyLog(store *disk.ReadOnlyStore) error {
 			continue
 		}
 		if afterGap && len(commands) > 0 {
-			// A skipped entry may have recorded a jump, so the gap must not count as measured time.
+			// A skipped entry may have recorded a jump of cluster time. So the gap counts as a jump, which
+			// does not shorten the waits of keys.
 			jump := state.Entry{Actor: "node-recover", Command: state.AdvanceTime{To: commands[0].At}}
 			commands = slices.Insert(commands, 0, jump)
 			afterGap = false
@@ -303,7 +304,8 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 			"cluster time, %s, is more than a day ahead, and never moves back. If this machine's clock is correct, %s",
 			time.Unix(st.Time(), 0).UTC().Format(time.RFC3339), restoreEarlierBackup)
 	}
-	// The intruder can overwrite any secret and state any version, so only decryption is proof.
+	// The intruder may have overwritten any secret, and labeled it with any KEK version. So a version
+	// counts as in use only if it really decrypts something.
 	isInUse := func(version uint16) bool { return keyring.CanOpenKEKVersion(st, keks, version) }
 	if !slices.ContainsFunc(keks.Versions(), isInUse) {
 		return nodes.CA{}, fmt.Errorf(

@@ -105,7 +105,8 @@ func create(c Config, st state.State, ca nodes.CA, install func() error, command
 		}
 		commands = append(commands, secrets...)
 	}
-	// The log continues that of a backup, whose idempotent results name its entries.
+	// Continue the backup's log indexes, because the results that it stores for idempotent requests
+	// refer to those.
 	index := st.Index() + 1
 	a := st.NewApplier()
 	for _, command := range append(commands, nodes.SetCA{CA: ca}) {
@@ -141,8 +142,8 @@ func create(c Config, st state.State, ca nodes.CA, install func() error, command
 // if the data is damaged.
 func HasStore(dir string) bool { return disk.HasStore(dir) }
 
-// SetNodeAside makes room for a new node in the data directory of a stopped one. It moves the old
-// node's data and the extra files to the returned directory.
+// SetNodeAside empties the data directory of a stopped node, so that a new node can use it. It
+// moves the old node's data and the extra files to the returned directory.
 func SetNodeAside(dir string, extra ...string) (string, error) {
 	path := disk.NewSetAsidePath(dir, time.Now())
 	if err := disk.MoveStore(dir, path, append(extra, CAFileName)...); err != nil {
@@ -192,7 +193,7 @@ func NewSealStrippingReader(r io.Reader) *SealStrippingReader {
 }
 
 // Read implements [io.Reader]. It withholds the last backupSealLength bytes until it knows whether
-// they are the seal.
+// they are the seal, the HMAC that ends a backup.
 func (s *SealStrippingReader) Read(b []byte) (n int, err error) {
 	peeked, err := s.r.Peek(backupSealLength + 1)
 	limit := s.r.Buffered() - backupSealLength
@@ -240,8 +241,9 @@ func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err erro
 	return st.Index(), nil
 }
 
-// computeSeal returns the seal for a snapshot of st whose SHA-256 hash is sum. The HMAC key is
-// derived from the root secret in st, which can be decrypted only with the KEK.
+// computeSeal returns the HMAC that ends a backup and protects it from forgery, for a snapshot of
+// st whose SHA-256 hash is sum. The HMAC key is derived from the root secret in st, which can be
+// decrypted only with the key-encryption key.
 func computeSeal(kr *keyring.Keyring, st state.State, sum []byte) (string, error) {
 	key, err := kr.DerivedKeyFromState(st, "backups")
 	if err != nil {

@@ -134,7 +134,7 @@ func codeToError(code uint8, text string) error {
 	case codeStorageVersionTooLow:
 		return &remoteError{ErrStorageVersionTooLow, text}
 	default:
-		// A code from a later release does not reveal the outcome.
+		// This release does not know the code, so it cannot tell whether the write has happened.
 		return classifiedError{ErrOutcomeUnknown, errors.New(text)}
 	}
 }

@@ -75,7 +75,8 @@ func (t *logTail) size() logTailSize {
 }
 
 // isSnapshotDue reports whether a node should take a snapshot now. rank is its position among the
-// members, in order of ID.
+// members, in order of ID. The limits depend on it, so that the nodes do not all take snapshots at
+// once.
 func (t *logTail) isSnapshotDue(now time.Time, rank int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -40,7 +40,8 @@ func (n *Node) WatchStaleness() {
 	n.wg.Go(func() {
 		for range ticks(n.ctx, catchUpRetryInterval) {
 			if time.Since(n.LastCaughtUp()) > catchUpInterval {
-				// An attempt counts from its start, so two in a row must fit into staleAfter.
+				// A successful attempt shows only that the node was current when the attempt began. So two
+				// attempts in a row must fit into staleAfter.
 				ctx, cancel := context.WithTimeout(n.ctx, staleAfter/2)
 				ctx, stop := n.leaderObserver.cancelOnChange(ctx, n.Leader())
 				n.CatchUp(ctx) // records its success

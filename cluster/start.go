@@ -161,8 +161,8 @@ func (n *Node) runElectionWatcher() {
 		select {
 		case won := <-n.raft().LeaderCh():
 			if won && n.isJoining() && n.mustAbstainFromElections() {
-				// The first entries of the log can make a node with an emptied disk the only voter,
-				// which needs no votes.
+				// A node whose disk was emptied receives the log from its beginning. The first entries may name
+				// it as the only voter, and it then elects itself without any other vote.
 				n.fence.tripAsDiverged(&divergedError{
 					reason: "this node elected itself before it had received the cluster's log",
 				})
@@ -287,7 +287,8 @@ func ticks(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 }
 
 // A bootState is the result of reading a node's own disk, before Raft starts. The node keeps it for
-// its whole life, so it must not refer to the state, whose domains could then never be freed.
+// its whole life, so it must not refer to the state that was loaded. That would keep the old
+// versions of all domains in memory forever.
 type bootState struct {
 	// latestConfig is the last Raft configuration on disk. It is empty on a new node.
 	latestConfig raft.Configuration
@@ -563,7 +564,8 @@ func (b *bootStateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 }
 
 // minServingIndex returns the index that the state must reach before the node may answer DNS
-// queries, or 0 if it has reached it.
+// queries, so that it serves nothing older than it did before its restart. It returns 0 if the
+// state has reached that index.
 func (b *bootStateBuilder) minServingIndex(hasSnapshot bool, applied uint64) uint64 {
 	if applied == 0 && (hasSnapshot || b.lastIndex > 0) {
 		// The applied index was lost, so the node may have served any entry in the log.

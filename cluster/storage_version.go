@@ -147,7 +147,8 @@ func (t *storageVersionTracker) run() {
 	}
 }
 
-// reset clears the tracker on a node that is not the leader. A new leader starts the delay over.
+// reset clears the tracker on a node that is not the leader. If it becomes the leader again, the
+// delay before it raises the storage version starts anew.
 func (t *storageVersionTracker) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -104,12 +104,12 @@ func openLog(cfg Config, readOnly bool) (*Log, error) {
 	return &Log{bolt: bolt, path: path, cfg: cfg}, nil
 }
 
-// EnableFencing makes later disk errors fence the node instead of being returned. Call it when Raft
-// starts to use the log.
+// EnableFencing makes later disk errors fence the node, that is, take it out of Raft, instead of
+// being returned. Call it when Raft starts to use the log.
 func (lg *Log) EnableFencing() { lg.fencingEnabled.Store(true) }
 
-// runOrFence runs one bbolt operation. If fencing is enabled, a disk error fences the node and ends
-// the calling goroutine, so that Raft never sees the error.
+// runOrFence runs one bbolt operation. If fencing is enabled, a disk error takes the node out of
+// Raft (fences it) and ends the calling goroutine, so that Raft never sees the error.
 func (lg *Log) runOrFence(op string, fn func() error) error {
 	err := lg.runCatchingPanics(fn)
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, raftboltdb.ErrKeyNotFound) {
@@ -189,7 +189,7 @@ func (lg *Log) GetLog(index uint64, l *raft.Log) error {
 
 // coveredBySnapshot reports whether Raft is running and the latest snapshot includes the entry at
 // index. Only other nodes can still need such an entry, and Raft sends them the snapshot if the
-// entry is not found. Corruption in it is therefore no reason to fence the node.
+// entry is not found. Corruption in it is therefore no reason to take the node out of Raft.
 func (lg *Log) coveredBySnapshot(index uint64) bool {
 	base := lg.baseSnapshot.Load()
 	return lg.fencingEnabled.Load() && base != nil && index <= base.index

@@ -325,8 +325,8 @@ type snapshotSink struct {
 }
 
 // Write implements raft.SnapshotSink. It checks the header of a received snapshot before storing
-// anything. If this release cannot read the snapshot, Write fails and fences the node, which would
-// otherwise be sent the same snapshot again and again.
+// anything. If this release cannot read the snapshot, Write fails and takes the node out of Raft,
+// because it would otherwise be sent the same snapshot again and again.
 func (s *snapshotSink) Write(b []byte) (int, error) {
 	if s.isOwnState || s.headerChecked {
 		return s.write(b)

@@ -23,8 +23,8 @@ type Config struct {
 	Random     io.Reader
 }
 
-// A Keyring generates IDs, DKIM keys and secrets, and seals and opens the latter two. It is safe
-// for concurrent use.
+// A Keyring generates IDs, DKIM keys and secrets, and encrypts and decrypts the latter two. It is
+// safe for concurrent use.
 type Keyring struct {
 	config Config
 

@@ -28,9 +28,10 @@ var ErrWrongKEK = errors.New("the KEK is wrong or missing")
 // encrypted. Decryption needs the same value, so no other ciphertext can pass for that key.
 func CASealBinding() keys.SealBinding { return keys.SealBinding{Label: "cluster-authority"} }
 
-// CheckKEK returns the version of the key-encryption key that seals the root secret in st. It
-// returns an error that wraps [ErrWrongKEK] if k does not open that secret. While st has no root
-// secret, the CA's key takes its place. If st has neither, the version is 0.
+// CheckKEK returns the version of the key-encryption key that encrypts the root secret in st, the
+// cluster-wide secret from which other keys are derived. It returns an error that wraps
+// [ErrWrongKEK] if k does not decrypt that secret. While st has no root secret, the CA's key takes
+// its place. If st has neither, the version is 0.
 func CheckKEK(st state.State, k keys.KEKStore) (version uint16, err error) {
 	root, ok := st.Nodes().Secret(nodes.RootSecretName)
 	if !ok {
@@ -59,8 +60,8 @@ func checkCanOpen(k keys.KEKStore, name string, b keys.SealBinding, sealed []byt
 	return version, nil
 }
 
-// CanOpenKEKVersion reports whether k opens any key or secret in st that is sealed with the given
-// KEK version. It may scan every domain.
+// CanOpenKEKVersion reports whether k can decrypt any private key or secret in st that is encrypted
+// with the given version of the key-encryption key. It may scan every domain.
 func CanOpenKEKVersion(st state.State, k keys.KEKStore, version uint16) bool {
 	canOpen := func(b keys.SealBinding, sealed []byte) bool {
 		if len(sealed) == 0 || keys.SealingKEKVersion(sealed) != version {
@@ -167,8 +168,8 @@ func (kr *Keyring) checkSealingNow() error {
 	return nil
 }
 
-// checkKEKVersions returns an error if keys in st are sealed with a KEK version that is not among
-// the versions of this node.
+// checkKEKVersions returns an error if keys in st are encrypted with a version of the
+// key-encryption key that is not among versions, those that this node has.
 func checkKEKVersions(st state.State, versions []uint16) error {
 	counts := st.SealedCountByKEK()
 	for _, v := range slices.Sorted(maps.Keys(counts)) {
@@ -182,9 +183,9 @@ func checkKEKVersions(st state.State, versions []uint16) error {
 	return nil
 }
 
-// tryOpenNextKey tries to open the first sealed key in the domains from ID from on, scanning at
+// tryOpenNextKey tries to decrypt the first private key in the domains from ID from on, scanning at
 // most maxDomains. It returns the ID at which the next scan should start, whether it found a key,
-// and any error from opening it. After a failure, the next scan starts at the same domain.
+// and any error from decrypting it. After a failure, the next scan starts at the same domain.
 func tryOpenNextKey(
 	st state.State, k keys.KEKStore, from state.ID, maxDomains int,
 ) (next state.ID, found bool, err error) {
@@ -209,8 +210,8 @@ func tryOpenNextKey(
 	return state.ID{}, false, nil
 }
 
-// TryOpenKey tries to open one private key in st. It reports whether st has such a key, and
-// returns an error if k does not open it.
+// TryOpenKey tries to decrypt one private key in st. It reports whether st has such a key, and
+// returns an error if k cannot decrypt it.
 func TryOpenKey(st state.State, k keys.KEKStore) (found bool, err error) {
 	_, found, err = tryOpenNextKey(st, k, state.ID{}, st.DomainCount())
 	return found, err
@@ -230,8 +231,8 @@ func (kr *Keyring) CheckGenerator() error {
 	return nil
 }
 
-// CheckKEKFile returns an error if the KEK file cannot be read. It returns nil if the keys do not
-// come from a file.
+// CheckKEKFile returns an error if the file of key-encryption keys cannot be read. It returns nil
+// if the keys do not come from a file.
 func (kr *Keyring) CheckKEKFile() error {
 	if k, ok := kr.config.KEKs.(keys.FaultReporter); ok {
 		if err := k.Fault(); err != nil && len(kr.config.KEKs.Versions()) == 0 {
@@ -264,7 +265,7 @@ func (kr *Keyring) CheckKEKCommand() error {
 	}
 }
 
-// sealedKeyPrefixLen is the length of the prefix that identifies a sealed key: its version and
+// sealedKeyPrefixLen is the length of the prefix that identifies an encrypted key: its version and
 // nonce.
 const sealedKeyPrefixLen = 14
 

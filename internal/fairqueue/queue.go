@@ -108,8 +108,8 @@ func (q *Queue) Release() {
 	close(next.ready)
 }
 
-// compare returns a negative number if w is served before other. Urgent waiters go first, then the
-// bucket that has waited longest.
+// compare returns a negative number if w is served before other. Urgent waiters go first, then
+// those whose bucket (the party for which they act) has gone longest without a turn.
 func (w *waiter) compare(other *waiter) int {
 	if w.urgent != other.urgent {
 		if w.urgent {
@@ -142,7 +142,8 @@ func (r *RoundRobin[T]) Push(bucket string, item T) {
 	r.items[bucket] = append(r.items[bucket], item)
 }
 
-// PushFirst is like Push, but a bucket that has no other items gets the next turn.
+// PushFirst is like Push, but if the bucket has no other items, it goes to the front of the
+// rotation, so that Pop returns this item next.
 func (r *RoundRobin[T]) PushFirst(bucket string, item T) {
 	r.Push(bucket, item)
 	if len(r.items[bucket]) == 1 {

@@ -87,9 +87,9 @@ func (s *Semaphore) Available() int64 {
 }
 
 // ChooseEvictionVictim returns the item to evict to make room for a new one: among the items of the
-// largest buckets, the one that has been idle longest. The describe function returns an item's
-// bucket and the time since which it has been idle. ChooseEvictionVictim returns the zero value if
-// there are no items.
+// buckets (owners) that have the most items, the one that has been idle longest. The describe
+// function returns an item's bucket and the time since which it has been idle. ChooseEvictionVictim
+// returns the zero value if there are no items.
 func ChooseEvictionVictim[T any](items iter.Seq[T], describe func(T) (bucket string, idleSince int64)) (victim T) {
 	count := map[string]int{}
 	maxCount := 0

@@ -112,7 +112,8 @@ func New(cfg Config) *Leader {
 }
 
 // A term holds the jobs of one period of leadership, so that the Leader can pass requests to them.
-// No job has access to it. The next leader starts from the replicated state alone.
+// The jobs themselves cannot reach the term, and so use only the other jobs that they were given.
+// The next leader starts from the replicated state alone.
 type term struct {
 	*job.Term
 	dnsChecker    *checks.Checker

@@ -126,8 +126,8 @@ type AgeIdentityFlag struct {
 	Identity string `type:"existingfile" placeholder:"FILE" help:"Recovery file, or another file with the age private key that decrypts the backup."`
 }
 
-// recoveryFilePath returns the flag's value if it names a recovery file, which also contains KEKs.
-// Otherwise it returns "".
+// recoveryFilePath returns the flag's value if it names a recovery file, which also contains the
+// key-encryption keys. Otherwise it returns "".
 func (flag AgeIdentityFlag) recoveryFilePath() string {
 	text, err := textfile.Read(flag.Identity)
 	defer clear(text)
@@ -318,8 +318,8 @@ seal, which detects a forged backup:
 `
 }
 
-// Run prints a description of the backup. It fails if the backup is damaged, too old, or not
-// decrypted by the given KEK.
+// Run prints a description of the backup. It fails if the backup is damaged, too old, or has
+// private keys that the given key-encryption key cannot decrypt.
 func (c *VerifyBackupCmd) Run(env *cmdenv.Env) error {
 	defer debug.SetGCPercent(debug.SetGCPercent(backupGCPercent))
 	_, err := c.Verify(env)
@@ -370,8 +370,8 @@ func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (none state.State, err error) 
 	return st, nil
 }
 
-// openKEKs returns the KEKs to try and a name for their source. It returns a nil store if the
-// command line names none.
+// openKEKs returns the key-encryption keys with which to test the backup, and a name for their
+// source. It returns a nil store if the command line names none.
 func (c *VerifyBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, source string, err error) {
 	if c.KEKCommand != "" {
 		store, err = runKEKCommandFlag(ctx, c.KEKCommand)
@@ -387,8 +387,8 @@ func (c *VerifyBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, so
 	return store, file, nil
 }
 
-// verifyKEKs checks that store has all needed KEK versions and decrypts the keys in st. It returns
-// a phrase that describes what was verified.
+// verifyKEKs checks that store has all needed versions of the key-encryption key, and that it can
+// decrypt the private keys in st. It returns a phrase that describes what was verified.
 func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source string) (string, error) {
 	for _, v := range needed {
 		if !slices.Contains(store.Versions(), v) {
@@ -412,13 +412,14 @@ func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source str
 }
 
 // A lastBackupMarker records the last backup saved through this node, in a file in the data
-// directory. The file's only line holds the Unix time and the oldest KEK version that the backup
-// needs.
+// directory. The file's only line holds the Unix time and the oldest version of the key-encryption
+// key that the backup needs.
 type lastBackupMarker struct{ dir string }
 
 const backupMarkerFile = "backup-saved"
 
-// RecordBackup records a backup that was saved at the given time and needs KEK version kek.
+// RecordBackup records a backup that was saved at the given time and needs version kek of the
+// key-encryption key.
 func (m lastBackupMarker) RecordBackup(at time.Time, kek uint16) error {
 	return replaceFile(filepath.Join(m.dir, backupMarkerFile), fmt.Appendln(nil, at.Unix(), kek), 0o600)
 }

@@ -180,8 +180,8 @@ func parseConfig(path string, text []byte) (*nodeConfig, error) {
 	return c, nil
 }
 
-// kekCredentialName is the systemd credential that holds the KEKs if keys.kek_file is not set
-// (LoadCredential=kek:…).
+// kekCredentialName is the systemd credential that holds the key-encryption keys if keys.kek_file
+// is not set (LoadCredential=kek:…).
 const kekCredentialName = "kek"
 
 // resolvePaths makes the paths in c absolute, relative to dir.

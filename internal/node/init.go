@@ -158,7 +158,8 @@ func (in *Installer) firstAddress(address string) (string, error) {
 	return parsePeerAddress("--address", address)
 }
 
-// existingKEKFile returns the path of the node's KEK file, or "" if there is none yet.
+// existingKEKFile returns the path of the node's file of key-encryption keys, or "" if there is
+// none yet.
 func (in *Installer) existingKEKFile() string {
 	path := cmp.Or(in.KEKFile, filepath.Join(filepath.Dir(in.Config), defaultKEKFile))
 	if in.config != nil {

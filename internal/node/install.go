@@ -157,7 +157,7 @@ func (in *Installer) lock(replace bool) (lock *os.File, err error) {
 	if err := os.MkdirAll(filepath.Dir(in.Config), 0o700); err != nil {
 		return nil, err
 	}
-	// A missing default directory is the only one that root creates for the node's user.
+	// Root creates only the default directory for the node's user, and only if it is missing.
 	if in.DataDir == defaultDataDir && os.Mkdir(defaultDataDir, 0o700) == nil {
 		if err := copyOwner(defaultDataDir, filepath.Dir(in.Config)); err != nil {
 			return nil, err

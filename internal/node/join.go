@@ -107,7 +107,8 @@ func (in *Installer) become(env *cmdenv.Env, joined cluster.JoinResult) error {
 	return in.setMarker(joinedFile, true)
 }
 
-// setOldNodeAside makes room for a new node in the data directory.
+// setOldNodeAside moves the data of this machine's old node, if any, into a subdirectory, so that a
+// new node can use the data directory.
 func (in *Installer) setOldNodeAside(env *cmdenv.Env) error {
 	// A node that has lost only its store has still left other files.
 	if holdsNode(in.DataDir) || fileExists(filepath.Join(in.DataDir, lastGoodConfigFile)) {

@@ -17,7 +17,8 @@ import (
 	"authd/state"
 )
 
-// AddKEKCmd implements "authd kek add", which appends a new version to a KEK file.
+// AddKEKCmd implements "authd kek add", which appends a new version to a file of key-encryption
+// keys.
 type AddKEKCmd struct {
 	File string `arg:"" type:"path" help:"Path of a node's key-encryption key file (keys.kek_file)."`
 }
@@ -59,8 +60,8 @@ func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	return err
 }
 
-// protectKEKsInUse keeps store from dropping or changing a KEK version that decrypts data in the
-// current state.
+// protectKEKsInUse keeps store from dropping or changing a version of the key-encryption key that
+// is needed to decrypt data in the current state, when store reloads its keys.
 func protectKEKsInUse(store keys.KEKStore, currentState func() state.State) {
 	guarded, ok := store.(interface{ SetGuard(keys.KEKReloadGuard) })
 	if !ok {
@@ -86,7 +87,8 @@ func protectKEKsInUse(store keys.KEKStore, currentState func() state.State) {
 	})
 }
 
-// kekVersionsInUse returns the KEK versions with which data in st is encrypted, in ascending order.
+// kekVersionsInUse returns the versions of the key-encryption key with which data in st is
+// encrypted, in ascending order.
 func kekVersionsInUse(st state.State) []uint16 {
 	return slices.Sorted(maps.Keys(st.SealedCountByKEK()))
 }

@@ -295,8 +295,9 @@ func (k *commandKEKStore) MAC(version uint16, text []byte) ([32]byte, error) {
 // Versions implements [keys.KEKStore].
 func (k *commandKEKStore) Versions() []uint16 { return k.store().Versions() }
 
-// awaitKEKCommand waits for the first run of keys.kek_command, because the node cannot catch up
-// without the KEK. A node with data waits only briefly, and then answers DNS from its disk.
+// awaitKEKCommand waits for the first run of keys.kek_command, which prints the key-encryption
+// keys. Without those, the node cannot issue its certificate, and so cannot connect to its peers
+// and catch up. A node with data waits only briefly, and then answers DNS from its disk.
 func (p *process) awaitKEKCommand(ctx context.Context) {
 	if p.kekCommandStore == nil {
 		return

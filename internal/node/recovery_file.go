@@ -83,7 +83,8 @@ func (r *recoveryFile) dropOldKEKs(needed []uint16) {
 	r.kek = kept
 }
 
-// newKEKLine returns the line of a KEK file for a new random key.
+// newKEKLine returns a new random key-encryption key with the given version, as a line of the file
+// that holds those keys.
 func newKEKLine(version uint16) []byte {
 	var key [32]byte
 	rand.Read(key[:])

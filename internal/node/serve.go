@@ -476,7 +476,7 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 			"so this node uses its previous configuration: %w. Fix the file, and restart the node", err))
 	}
 	if p.kekFileErr != nil {
-		// This needs no restart, and the keyring reports it for as long as it lasts.
+		// The operator can fix this without a restart. The keyring reports the problem until then.
 		p.logger.Error("node is degraded but still serves DNS", "error", p.kekFileErr)
 	}
 	p.reportConfigProblem("file", errors.Join(p.nonFatalFileErrs...))
@@ -686,7 +686,8 @@ func (p *process) watchRemoval(ctx context.Context) {
 }
 
 // queryCatchUpIndex returns the index that this node must apply to catch up with its peers. If they
-// have removed the node, it blocks until a leader contacts it after all.
+// report that the node was removed, it blocks until a leader contacts the node, which shows that it
+// is a member again.
 func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
 	for {
 		index := p.node.QueryCatchUpIndex(ctx)

@@ -100,7 +100,8 @@ func (in *Installer) ensureToken(ctx context.Context, admin *api.Client, path st
 			return err
 		}
 		defer client.Close()
-		// A backup token may not read itself, but only a valid token gets that answer.
+		// A backup token is not allowed to read its own details. But the node gives that refusal only to
+		// a valid token, so it shows that the token works.
 		if _, err := client.GetCurrentToken(ctx); err == nil || api.HasStatus(err, http.StatusForbidden) {
 			return nil
 		}

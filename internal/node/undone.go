@@ -251,7 +251,8 @@ func (s *undoneScript) updateDomains() {
 		if isDeleted {
 			s.addLine("authd domain delete %s # %s", was.ID, was.Name.Host())
 		} else if !wasDeleted && d.State != was.State {
-			// This bypasses the list of failures, because a domain that awaits its first key is not ready.
+			// "command" bypasses the script's list of failures. A domain that awaits its first key is not
+			// ready yet, so verify would fail although nothing is wrong.
 			s.addLine("command authd domain verify %s # %s", was.ID, was.Name.Host())
 		}
 	}

@@ -131,7 +131,7 @@ func changesProblems(task *checkTask, seen health.Check) bool {
 	})
 }
 
-// finish ends a check, and schedules the domain's next one. The caller must hold c.mu.
+// finish ends a DNS check, and schedules the domain's next one. The caller must hold c.mu.
 func (c *Checker) finish(task *checkTask, result checkResult) {
 	st, now := c.term.State(), c.now()
 	c.counters.byResult[result].Add(1)
@@ -140,9 +140,9 @@ func (c *Checker) finish(task *checkTask, result checkResult) {
 	e.running = nil
 	e.attemptedAt = now
 	e.wasBlind = result == checkBlind
-	// A switch that waits for a blind check normally asks for no earlier one, to spare the customer's
-	// DNS provider. But behind a firewall no query reaches the provider, so the switch may keep
-	// asking.
+	// A switch that waits for a check that got no answers normally asks for no earlier one, to spare
+	// the customer's DNS provider. But behind a firewall no query reaches the provider, so the switch
+	// may keep asking.
 	e.delaysSwitch = task.delaysSwitch && !task.isFirewalled
 	switch result {
 	case checkBlind:

@@ -69,8 +69,9 @@ const (
 	minFailuresPerWindow = 20
 )
 
-// A lane is a class of scheduled checks. Each has its own queue, workers and rate. If two lanes
-// apply to a check, it takes the one with the lower number.
+// A lane is a class of scheduled DNS checks, such as those of working domains or those of domains
+// that are not verified. Each has its own queue, workers and rate. If two lanes apply to a check,
+// it takes the one with the lower number.
 type lane uint8
 
 const (
@@ -180,7 +181,8 @@ type checkEntry struct {
 	writesPaidAt  unixTime // when the domain has its whole writeBurst again
 }
 
-// A runningCheck lets a requested check wait for the domain's current one.
+// A runningCheck represents the DNS check of a domain that is in progress, so that a check that a
+// user has requested can wait for it to end.
 type runningCheck struct {
 	preempt context.CancelFunc // nil for a requested check
 	done    chan struct{}
@@ -246,7 +248,7 @@ func (e *checkEntry) hasSpareWrites(now unixTime) bool {
 	return e.writesPaidAt <= now.add(writeBurst/2*writeInterval)
 }
 
-// A checkSchedule decides which domain is checked next. It does no I/O, and has no lock.
+// A checkSchedule decides which domain's DNS is checked next. It does no I/O, and has no lock.
 type checkSchedule struct {
 	entries map[state.ID]*checkEntry
 	waiting checkHeap
@@ -338,7 +340,7 @@ func (s *checkSchedule) unschedule(e *checkEntry) {
 	}
 }
 
-// next returns the next check of lane l, or nil if none is due.
+// next returns the domain whose DNS check is next in the queue l, or nil if none is due.
 func (s *checkSchedule) next(l lane, now unixTime) *checkEntry {
 	for len(s.waiting) > 0 && s.waiting[0].dueAt <= now {
 		e := heap.Pop(&s.waiting).(*checkEntry)
@@ -372,11 +374,11 @@ func (s *checkSchedule) allowInnerCheck(tenant string, now unixTime) bool {
 	return true
 }
 
-// allowFailure reports whether a scheduled check may confirm a failure of e. If many domains fail
-// at once, the fault may be the leader's, so each hour has a budget. The other failures are held:
-// they stay unconfirmed, and their domains keep sending. If all of 100 registered domains seem to
-// lose their records, 20 stop in each hour. The budget counts groups, so an attacker cannot use it
-// up with many names below one registered domain.
+// allowFailure reports whether a scheduled check may confirm a failure of the domain e, which stops
+// its mail. If many domains fail at once, the fault may be the leader's, so each hour has a budget.
+// The other failures are held: they stay unconfirmed, and their domains keep sending. If all of 100
+// registered domains seem to lose their records, 20 stop in each hour. The budget counts registered
+// domains, so an attacker cannot use it up with many names below one registered domain.
 func (s *checkSchedule) allowFailure(e *checkEntry, now unixTime) bool {
 	if now >= s.windowEnd {
 		s.startFailureWindow(now)

@@ -29,7 +29,8 @@ type Counters struct {
 	byResult [numCheckResults]atomic.Uint64
 }
 
-// Stats returns the statistics of a node that is not the leader, whose checks cannot lag.
+// Stats returns the statistics of a node that is not the leader, and so has no DNS checks that
+// could be overdue.
 func (c *Counters) Stats() Stats {
 	stats := Stats{Results: map[string]uint64{}}
 	for result, name := range [numCheckResults]string{"unchanged", "changed", "blocked", "throttled", "postponed"} {

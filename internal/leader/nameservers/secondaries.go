@@ -124,8 +124,8 @@ func siteOf(s *platform.Secondary) secondarySite {
 	return secondarySite{s.Name, fmt.Sprint(s.Addresses)}
 }
 
-// secondariesBySite returns all secondaries by site. One that is moving also appears as a new
-// secondary at its future addresses.
+// secondariesBySite returns all secondaries by site, which is a secondary's name together with its
+// addresses. One that is moving also appears as a new secondary at its future addresses.
 func secondariesBySite(st state.State) map[secondarySite]*platform.Secondary {
 	bySite := make(map[secondarySite]*platform.Secondary)
 	for sec := range st.PlatformConfig().Secondaries() {
@@ -137,8 +137,8 @@ func secondariesBySite(st state.State) map[secondarySite]*platform.Secondary {
 	return bySite
 }
 
-// A secondaryWatcher notifies and polls one secondary at one site. Only its own goroutine modifies
-// it.
+// A secondaryWatcher notifies and polls one secondary name server at one set of addresses. Only its
+// own goroutine modifies it.
 type secondaryWatcher struct {
 	*SecondaryMonitor
 	secondarySite
@@ -202,7 +202,8 @@ func (s *SecondaryMonitor) Start() {
 	}
 }
 
-// run starts a watcher for each new secondary site, until the term ends.
+// run starts a watcher for each new secondary, and for each new set of addresses of a secondary,
+// until the term ends.
 func (s *SecondaryMonitor) run() {
 	for {
 		changed := s.term.StateChanged()
@@ -255,9 +256,9 @@ func (w *secondaryWatcher) run() {
 	}
 }
 
-// unregisterIfRemoved deletes w from the monitor if its site no longer exists, and reports whether
-// it did. It reads the state under the lock, because the monitor starts no watcher for a site that
-// is added again while w is still registered.
+// unregisterIfRemoved deletes w from the monitor if its secondary no longer exists at the addresses
+// that w watches (its site), and reports whether it did. It reads the state under the lock, because
+// the monitor starts no watcher for a site that is added again while w is still registered.
 func (w *secondaryWatcher) unregisterIfRemoved() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -725,8 +726,8 @@ func (w *secondaryWatcher) proposeRemoval(sec *platform.Secondary) {
 }
 
 // findRemainingReferrals describes, for each zone, the server that still refers resolvers to a
-// secondary that is being removed. That is the parent zone, or another secondary whose copy
-// predates the removal.
+// secondary that is being removed. That server is either the parent zone, or another secondary
+// whose copy predates the removal.
 func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.Secondary) map[dnsdata.Name]string {
 	refs := make(map[dnsdata.Name]string)
 	for p := range st.PlatformConfig().AllZones() {

@@ -150,7 +150,8 @@ type worker struct {
 	attempts []api.WebhookAttempt // newest first; guarded by mu
 }
 
-// A queuedMessage is an event, or a notice of missed events.
+// A queuedMessage is a webhook message that awaits delivery: an event, or a notice that the leader
+// has given up on some events.
 type queuedMessage struct {
 	id     string
 	seq    uint64
@@ -216,7 +217,8 @@ func (w *worker) run() {
 	}
 }
 
-// call makes the goroutine of run call f, unless the worker stops first.
+// call runs f on the worker's own goroutine, which alone may use the worker's fields, unless the
+// worker stops first.
 func (w *worker) call(f func()) {
 	select {
 	case w.calls <- f:
@@ -294,8 +296,9 @@ func (w *worker) expire(st state.State) {
 	w.announce(st, missed)
 }
 
-// announce queues a notice of missed events. If the receiver has yet to accept an earlier notice,
-// the new one replaces it, and covers its events too.
+// announce queues a message that tells the webhook's receiver which events it will never get. If
+// the receiver has yet to accept an earlier notice, the new one replaces it, and covers its events
+// too.
 func (w *worker) announce(st state.State, missed api.MissedEvents) {
 	if old := w.notice; old != nil {
 		old.isDone = true
