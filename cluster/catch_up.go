@@ -87,7 +87,7 @@ func (n *Node) catchUpRound() {
 		// The leader has the same deadline, and may give up first, with an error of its own. So any
 		// slow failure counts as a timeout.
 		isTimeout := time.Since(start) > tryCatchUpTimeout/2
-		if err == nil || !isTimeout && n.Leader() == leader {
+		if err == nil || (!isTimeout && n.Leader() == leader) {
 			return
 		}
 	}

@@ -341,7 +341,8 @@ func (c *clusterClock) currentIssues() []Issue {
 	}
 	wall, measured := c.read()
 	skew := wall.Sub(measured)
-	if hasLeader || skew.Abs() <= maxClockSkew || skew > 0 && !c.settled {
+	mayBeDowntime := skew > 0 && !c.settled
+	if hasLeader || skew.Abs() <= maxClockSkew || mayBeDowntime {
 		return nil // before the clock has settled, downtime explains why it is ahead
 	}
 	return []Issue{skewIssue(c.node.config.ID, skew, "cluster time")}

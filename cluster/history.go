@@ -135,7 +135,7 @@ func (ms *Members) isForgotten(id string, remote peer.Hello) bool {
 		return false
 	}
 	p := state.LogPosition(remote.Position)
-	return st.History().Contradicts(p) || n.isLeader() && p.Index > n.raft().LastIndex() // a follower may lag
+	return st.History().Contradicts(p) || (n.isLeader() && p.Index > n.raft().LastIndex()) // a follower may lag
 }
 
 // originEntryTag is the first byte of the log entry that carries the [state.Origin], a random

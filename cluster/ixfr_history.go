@@ -68,7 +68,7 @@ func (h *ixfrHistory) publish(st state.State, changedDomains int) {
 	h.entries[len(h.entries)-1].numChangedDomains += changedDomains
 	h.totalChangedDomains += changedDomains
 	for len(h.entries) > maxIXFRHistoryStates ||
-		len(h.entries) > 1 && h.totalChangedDomains-h.entries[0].numChangedDomains > state.MaxDomainsPerIXFR {
+		(len(h.entries) > 1 && h.totalChangedDomains-h.entries[0].numChangedDomains > state.MaxDomainsPerIXFR) {
 		h.totalChangedDomains -= h.entries[0].numChangedDomains
 		h.entries = slices.Delete(h.entries, 0, 1)
 	}

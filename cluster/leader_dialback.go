@@ -123,7 +123,8 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 	}
 	wg.Wait()
 	for address, n := range addressCounts {
-		if r.address == "" || n > addressCounts[r.address] || n == addressCounts[r.address] && address < r.address {
+		winsTie := n == addressCounts[r.address] && address < r.address
+		if r.address == "" || n > addressCounts[r.address] || winsTie {
 			r.address = address
 		}
 	}

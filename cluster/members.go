@@ -417,11 +417,12 @@ func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 		since, failing := ms.heartbeats.failingSinceByNode[m.ID]
 		_, down := st.Nodes().MarkedDown(m.ID)
 		elapsed := ms.node.Now().Sub(since)
-		if !failing || down || elapsed < unresponsiveTimeout || isJoiningMember(st, m) && elapsed < joinStartupTimeout {
+		mayBeStarting := isJoiningMember(st, m) && elapsed < joinStartupTimeout
+		if !failing || down || elapsed < unresponsiveTimeout || mayBeStarting {
 			continue
 		}
 		text := fmt.Sprintf("%s is unreachable at %s", m.ID, m.Address)
-		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.node.knownPeers.contains(m.ID) {
+		if isJoiningMember(st, m) || (ms.heartbeats.newlyAddedNodes[m.ID] && !ms.node.knownPeers.contains(m.ID)) {
 			text = fmt.Sprintf(
 				"%s was added, but has not responded at %s yet. If it is a voter, its vote is missing until it does",
 				m.ID, m.Address)

@@ -110,7 +110,7 @@ func (p *peerChecker) waitAsLeader(ctx context.Context, done <-chan struct{}) bo
 // comes from the current leader, this node also adopts the cluster time in it.
 func (p *peerChecker) handle(peerID string, req peerCheckRequest) peerCheckResponse {
 	n := p.node
-	isFromLeader := n.raft() == nil || req.Term >= n.raft().CurrentTerm() && cmp.Or(n.Leader(), peerID) == peerID
+	isFromLeader := n.raft() == nil || (req.Term >= n.raft().CurrentTerm() && cmp.Or(n.Leader(), peerID) == peerID)
 	if req.LeaderTime != 0 && isFromLeader {
 		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime), req.ClockSettled)
 		p.markPassed()

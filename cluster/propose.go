@@ -378,7 +378,7 @@ func (b *proposalBatcher) run() {
 	var g proposalGroup
 	inFlight := 0 // entries that Raft has not finished
 	for {
-		for len(g.proposals) == 0 || inFlight > 0 && (!g.isFull() || inFlight == maxEntriesInFlight) {
+		for len(g.proposals) == 0 || (inFlight > 0 && (!g.isFull() || inFlight == maxEntriesInFlight)) {
 			queue := b.queue
 			if g.isFull() {
 				queue = nil

@@ -396,7 +396,7 @@ func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network) []
 		case unresponsive:
 			return fmt.Sprintf("an unidentified process accepts connections at %s, the address of node %s",
 				m.Address, m.ID)
-		case cert == nil || isForeign(cert) && !isPlaceholder(cert, m.ID):
+		case cert == nil || (isForeign(cert) && !isPlaceholder(cert, m.ID)):
 			return ""
 		}
 		return fmt.Sprintf("node %s is still running at %s", peer.NodeIDFromCert(cert), m.Address)

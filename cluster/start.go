@@ -373,8 +373,8 @@ func (b *bootStateBuilder) build() (bootState, error) {
 		if !contiguous && hasSnapshot {
 			config = meta.Configuration // the log will be deleted
 		}
-		if b.couldElectItself(config) ||
-			len(s.latestConfig.Servers) <= 1 && len(b.knownPeers.listExcept(b.nodeID)) == 0 {
+		wasAlwaysAlone := len(s.latestConfig.Servers) <= 1 && len(b.knownPeers.listExcept(b.nodeID)) == 0
+		if b.couldElectItself(config) || wasAlwaysAlone {
 			return s, fmt.Errorf("log entries are lost, and this node is or was the only voter, "+
 				"so starting it would lose changes or create a second cluster; %s", disk.DamagedDataAdvice)
 		}

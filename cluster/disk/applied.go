@@ -275,7 +275,8 @@ func (a *appliedIndexFile) Sync(index uint64) error {
 
 	a.writeMu.Lock() // switch slots only between writes
 	a.mu.Lock()
-	if a.syncErr != nil || a.closed || !a.dirty || index != 0 && a.syncedPosition.AppliedIndex >= index {
+	isIndexSynced := index != 0 && a.syncedPosition.AppliedIndex >= index
+	if a.syncErr != nil || a.closed || !a.dirty || isIndexSynced {
 		defer a.writeMu.Unlock()
 		defer a.mu.Unlock()
 		return a.syncErr

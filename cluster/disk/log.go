@@ -510,7 +510,8 @@ func (lg *Log) GetUint64(key []byte) (uint64, error) {
 // which a damaged page would crash the process.
 func checkLogStructure(path string) (err error) {
 	info, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 {
+	isEmpty := err == nil && info.Size() == 0
+	if errors.Is(err, fs.ErrNotExist) || isEmpty {
 		return nil
 	}
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
@@ -531,7 +532,8 @@ func checkLogStructure(path string) (err error) {
 			return fmt.Errorf("%w: the pages are larger than the file", ErrCorrupt)
 		}
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
-			if b == nil || string(name) != "logs" && string(name) != "conf" {
+			isKnown := string(name) == "logs" || string(name) == "conf"
+			if b == nil || !isKnown {
 				return fmt.Errorf("%w: unknown bucket", ErrCorrupt)
 			}
 			return checkKeyOrder(b)

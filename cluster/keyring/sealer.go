@@ -120,7 +120,8 @@ func (kr *Keyring) bootstrapKEKVersion(st state.State) uint16 {
 	}
 	mostUsed, maxCount := uint16(0), 0
 	for v, count := range st.SealedCountByKEK() {
-		if count > maxCount || count == maxCount && v > mostUsed {
+		winsTie := count == maxCount && v > mostUsed
+		if count > maxCount || winsTie {
 			mostUsed, maxCount = v, count
 		}
 	}

@@ -15,7 +15,8 @@ import (
 func (t *Transport) track(c net.Conn, info connInfo) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ctx.Err() != nil || info.protocol == protocolRaft && t.raftCtx.Err() != nil {
+	isRaftClosed := info.protocol == protocolRaft && t.raftCtx.Err() != nil
+	if t.ctx.Err() != nil || isRaftClosed {
 		return net.ErrClosed
 	}
 	n := 0

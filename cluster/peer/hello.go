@@ -164,8 +164,8 @@ func FetchCertificate(
 	})
 	err = client.HandshakeContext(ctx)
 	netErr, isNet := errors.AsType[net.Error](err)
-	unresponsive = cert == nil && (isNet && netErr.Timeout() ||
-		errors.Is(err, context.DeadlineExceeded) ||
-		errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET))
+	timedOut := (isNet && netErr.Timeout()) || errors.Is(err, context.DeadlineExceeded)
+	hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+	unresponsive = cert == nil && (timedOut || hungUp)
 	return cert, unresponsive
 }

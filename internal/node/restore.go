@@ -180,7 +180,9 @@ func continuesBackup(old, backup state.State) bool {
 	hash, ok := old.AuditLog().HashAt(seq)
 	rewoundAt, _, _ := strings.Cut(backup.Version(), "-")
 	wasRewound := !strings.HasPrefix(old.Version(), rewoundAt+"-")
-	return ok && hash == want || !wasRewound && old.AuditLog().LastEvicted() > seq
+	hasLastEvent := ok && hash == want
+	mayHaveEvictedIt := !wasRewound && old.AuditLog().LastEvicted() > seq
+	return hasLastEvent || mayHaveEvictedIt
 }
 
 // keepNameServers keeps a restore from moving name servers back to earlier addresses. It returns

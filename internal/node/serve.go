@@ -406,7 +406,8 @@ func (p *process) catchUp(ctx context.Context) error {
 		if progress != before || busy {
 			idleTimeouts = 0
 		}
-		if idleTimeouts >= maxCatchUpStallsWithLeader || idleTimeouts > 0 && p.node.Leader() == "" {
+		isStalledWithoutLeader := idleTimeouts > 0 && p.node.Leader() == ""
+		if idleTimeouts >= maxCatchUpStallsWithLeader || isStalledWithoutLeader {
 			p.logger.Warn("peers are ahead but send no data; serving the local state", "error", err)
 			return nil
 		}

@@ -108,7 +108,8 @@ func (c *CustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dns
 				v.Aliases = []dnsdata.Name{to}
 				v.TTL = 3600
 			}
-			if q.Name.Host() == "_dmarc."+z.Host() || q.Type == dnsdata.TypeMX && q.Name.FirstLabel() == "send" {
+			isSendMX := q.Type == dnsdata.TypeMX && q.Name.FirstLabel() == "send"
+			if q.Name.Host() == "_dmarc."+z.Host() || isSendMX {
 				v.Outcome = dnsprobe.OutcomeRecords
 				v.Records = []dnsprobe.RR{{Type: q.Type, TargetName: z, TXTStrings: []string{"v=DMARC1; p=none"}}}
 			}

@@ -58,7 +58,8 @@ func (in *OldInternet) Exchange(_ context.Context, _ string, question *dns.Msg, 
 	name, _ := dnsdata.ParseName(q.Name)
 	apex := RegistrableDomainOf(name)
 	kind, number, _ := strings.Cut(apex.FirstLabel(), "-")
-	if role == silent || role == resolver && kind == "silent" {
+	resolvesSilentZone := role == resolver && kind == "silent"
+	if role == silent || resolvesSilentZone {
 		time.Sleep(2 * time.Second)
 		return nil, os.ErrDeadlineExceeded
 	}
@@ -89,7 +90,7 @@ func (in *OldInternet) Exchange(_ context.Context, _ string, question *dns.Msg, 
 	m := new(dns.Msg).SetReply(question)
 	m.Authoritative = role != resolver
 	switch {
-	case kind == "expired" || name.FirstLabel() == "_dmarc" && name == apex:
+	case kind == "expired" || (name.FirstLabel() == "_dmarc" && name == apex):
 		m.Rcode = dns.RcodeNameError
 		m.Ns = []dns.RR{&dns.SOA{Hdr: header(apex.Parent(), dns.TypeSOA), Minttl: 900}}
 	case role == tld && kind != "test":

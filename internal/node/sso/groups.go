@@ -68,7 +68,8 @@ func hasGroupOverage(claims map[string]any, claim string) bool {
 	distributed, _ := claims["_claim_names"].(map[string]any)
 	_, isDistributed := distributed[claim]
 	hasGroups, _ := claims["hasgroups"].(bool)
-	return isDistributed || hasGroups && claim == "groups"
+	isFlagged := hasGroups && claim == "groups"
+	return isDistributed || isFlagged
 }
 
 // parseNamesClaim parses a claim that is a list of names or a single name. It accepts null, which

@@ -76,7 +76,10 @@ func New(c Config) (*Provider, error) {
 func (c *Config) Check() error {
 	for name, address := range map[string]string{"issuer": c.Issuer, "console_url": c.RedirectURL} {
 		u, err := url.Parse(address)
-		if err != nil || u.Host == "" || u.Scheme != "https" && (u.Scheme != "http" || !isLoopbackHost(u.Hostname())) {
+		hasHost := err == nil && u.Host != ""
+		isHTTPS := hasHost && u.Scheme == "https"
+		isLoopbackHTTP := hasHost && u.Scheme == "http" && isLoopbackHost(u.Hostname())
+		if !isHTTPS && !isLoopbackHTTP {
 			return fmt.Errorf("%s: %q is not an https:// URL", name, address)
 		}
 	}
