@@ -470,8 +470,8 @@ type nodeTuning struct {
 	// voterPromotionDelay is how long they must have stayed caught up.
 	certificateCheckInterval, voterPromotionInterval, voterPromotionDelay time.Duration
 	// consistencyCheckInterval is how often the nodes compare their states, and
-	// consistencyRetryInterval replaces it after they have found no majority. checksumTimeout is how
-	// long the other nodes may take to reach the checkpoint.
+	// consistencyRetryInterval replaces it after a comparison has found differences. checksumTimeout
+	// is how long the other nodes may take to reach the checkpoint.
 	consistencyCheckInterval, consistencyRetryInterval, checksumTimeout time.Duration
 	// peerCheckInterval is how often the leader checks the other members.
 	peerCheckInterval time.Duration

@@ -23,8 +23,8 @@ const storageVersionFile = "storage-version"
 func CheckStorageVersion(dir string) error {
 	version, err := readStorageVersion(dir)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, ErrCorrupt) {
-		// There is no version file. Either the directory is new, or only its snapshots and log entries
-		// can show their version.
+		// The version file is missing or corrupt. Either the directory is new, or only its snapshots and
+		// log entries can show their version.
 		version, err = state.MinStorageVersion, nil
 	}
 	if err == nil {

@@ -121,7 +121,7 @@ func freeMilterAddress(listen func(string, *net.TCPAddr) (*net.TCPListener, erro
 
 // isAgentSetUp reports whether an agent seems to be configured in dir already, so that its files
 // must not be overwritten. That is so if dir has a token file, or an agent.toml that is unreadable
-// or does not name that file as its token_file, as the package's example does.
+// or has another token_file than the example that the package installs.
 func isAgentSetUp(dir string) bool {
 	if fileExists(dir + "/token") {
 		return true
