@@ -22,7 +22,7 @@ require (
 	github.com/hashicorp/go-hclog v1.6.3
 	github.com/hashicorp/hcl/v2 v2.25.0
 	github.com/hashicorp/raft v1.8.0
-	github.com/hashicorp/raft-boltdb/v2 v2.3.1
+	github.com/hashicorp/raft-boltdb/v2 v2.4.2
 	github.com/jotaen/kong-completion v0.0.12
 	github.com/miekg/dns v1.1.76
 	github.com/pelletier/go-toml/v2 v2.4.3
@@ -48,7 +48,6 @@ require (
 	github.com/agext/levenshtein v1.2.3 // indirect
 	github.com/apparentlymart/go-textseg/v15 v15.0.0 // indirect
 	github.com/apparentlymart/go-textseg/v17 v17.0.1 // indirect
-	github.com/armon/go-metrics v0.4.1 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/boltdb/bolt v1.3.1 // indirect
 	github.com/emersion/go-message v0.18.2 // indirect
@@ -76,6 +75,3 @@ require (
 	golang.org/x/tools v0.54.0 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 )
-
-// raft-boltdb imports go-metrics/compat, which v0.7.0 has removed. Delete this once it no longer does.
-replace github.com/hashicorp/go-metrics => github.com/hashicorp/go-metrics v0.6.1
