@@ -39,7 +39,7 @@ func (c *config) postfixOptions(path string) postfix.Options {
 		opts.Command += " --config " + postfix.Quote(path)
 	}
 	for _, address := range c.Milter.Listen {
-		if !strings.HasPrefix(address, "unix:") {
+		if isTCP(address) {
 			address = "inet:" + address
 		}
 		opts.Signer = append(opts.Signer, postfix.Milter(address))

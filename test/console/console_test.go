@@ -21,6 +21,7 @@ import (
 	"authd/internal/web/console"
 	"authd/internal/web/setuppage"
 	"authd/internal/web/webui"
+	"authd/internal/web/webui/webuitest"
 	"authd/state/accounts"
 	"authd/state/health"
 )
@@ -153,15 +154,6 @@ func textContent(n *html.Node) string {
 	return strings.Join(strings.Fields(sb.String()), " ")
 }
 
-func attribute(n *html.Node, name string) string {
-	for _, a := range n.Attr {
-		if a.Key == name {
-			return a.Val
-		}
-	}
-	return ""
-}
-
 // elements returns the page's elements with the given tag name.
 func (p htmlPage) elements(name string) (list []*html.Node) {
 	for n := range p.root.Descendants() {
@@ -177,16 +169,16 @@ func (p htmlPage) elements(name string) (list []*html.Node) {
 func (b *browser) submitForm(p htmlPage, action string, values url.Values) htmlPage {
 	b.Helper()
 	for _, form := range p.elements("form") {
-		if attribute(form, "action") != action {
+		if webuitest.Attr(form, "action") != action {
 			continue
 		}
 		filled := url.Values{}
 		for n := range form.Descendants() {
-			name := attribute(n, "name")
+			name := webuitest.Attr(n, "name")
 			if n.Type != html.ElementNode || name == "" {
 				continue
 			}
-			filled.Set(name, attribute(n, "value"))
+			filled.Set(name, webuitest.Attr(n, "value"))
 		}
 		maps.Copy(filled, values)
 		return b.open("POST", action, filled)
@@ -258,14 +250,14 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 					t.Errorf("GET %s = %d, want 200 with one h1 element: %s", path, p.status, p.mainText)
 				}
 				for _, a := range p.elements("a") {
-					target := attribute(a, "href")
+					target := webuitest.Attr(a, "href")
 					if strings.HasPrefix(target, "/") && !strings.HasPrefix(target, "/domains.csv") && !seen[target] {
 						seen[target], queue = true, append(queue, target)
 					}
 				}
 				for _, form := range p.elements("form") {
-					target := attribute(form, "action")
-					isWrite := attribute(form, "method") == "post" && target != "/logout"
+					target := webuitest.Attr(form, "action")
+					isWrite := webuitest.Attr(form, "method") == "post" && target != "/logout"
 					isSupportTask := strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link")
 					if isWrite && !isSupportTask {
 						t.Errorf("page %s has a form for %s, which the token may not use", path, target)
@@ -366,8 +358,8 @@ func (b *browser) postForms() (actions []string) {
 	pages := []htmlPage{newBrowser(b.testEnv).open("GET", "/login", nil)}
 	for _, p := range append(pages, b.crawl()...) {
 		for _, form := range p.elements("form") {
-			if attribute(form, "method") == "post" {
-				actions = append(actions, attribute(form, "action"))
+			if webuitest.Attr(form, "method") == "post" {
+				actions = append(actions, webuitest.Attr(form, "action"))
 			}
 		}
 	}
@@ -384,7 +376,7 @@ func (b *browser) crawl() (pages []htmlPage) {
 		p := b.open("GET", queue[0], nil)
 		pages = append(pages, p)
 		for _, a := range p.elements("a") {
-			target := attribute(a, "href")
+			target := webuitest.Attr(a, "href")
 			kind := values.ReplaceAllString(target, "")
 			if strings.HasPrefix(target, "/") && !strings.HasPrefix(target, "/domains.csv") && !seen[kind] {
 				seen[kind], queue = true, append(queue, target)
@@ -495,7 +487,7 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 	} {
 		p := b.open("GET", path, nil)
 		for _, n := range p.elements("script") {
-			if attribute(n, "src") != "/static/pages.js" {
+			if webuitest.Attr(n, "src") != "/static/pages.js" {
 				t.Errorf("page %s contains an injected script: %s", path, textContent(n))
 			}
 		}

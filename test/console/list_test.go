@@ -139,11 +139,11 @@ func TestConsoleDomainListFollowsCursor(t *testing.T) {
 // filterLinks returns the queries of the links in the navigation with the given label.
 func (p htmlPage) filterLinks(t *testing.T, label string) (queries []url.Values) {
 	for _, nav := range p.elements("nav") {
-		if attribute(nav, "aria-label") != label {
+		if webuitest.Attr(nav, "aria-label") != label {
 			continue
 		}
 		for _, a := range webuitest.FindAll(nav, func(n *html.Node) bool { return n.Data == "a" }) {
-			u, err := url.Parse(attribute(a, "href"))
+			u, err := url.Parse(webuitest.Attr(a, "href"))
 			if err != nil {
 				t.Fatal(err)
 			}

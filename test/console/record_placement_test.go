@@ -20,6 +20,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/testenv"
 	"authd/internal/web/snippet"
+	"authd/internal/web/webui/webuitest"
 	"authd/test/testnet"
 )
 
@@ -275,12 +276,12 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 // copyableRecords returns the name and value of each record in the page's table.
 func (p *htmlPage) copyableRecords() (list [][2]string) {
 	for n := range p.root.Descendants() {
-		if n.Data != "tr" || attribute(n, "class") == "fix" {
+		if n.Data != "tr" || webuitest.Attr(n, "class") == "fix" {
 			continue
 		}
 		var texts []string
 		for child := range n.Descendants() {
-			if text := attribute(child, "data-copy"); text != "" {
+			if text := webuitest.Attr(child, "data-copy"); text != "" {
 				texts = append(texts, text)
 			}
 		}

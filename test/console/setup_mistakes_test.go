@@ -184,7 +184,7 @@ type pageRow struct {
 
 func (p *htmlPage) recordRows() (rows []pageRow) {
 	withClass := func(prefix string, root *html.Node) []*html.Node {
-		return webuitest.FindAll(root, func(n *html.Node) bool { return strings.HasPrefix(attribute(n, "class"), prefix) })
+		return webuitest.FindAll(root, func(n *html.Node) bool { return strings.HasPrefix(webuitest.Attr(n, "class"), prefix) })
 	}
 	types := withClass("type", p.root)
 	for i, r := range p.copyableRecords() {

@@ -189,7 +189,7 @@ func TestAlertLeadsToAffectedDomains(t *testing.T) {
 	b := newStaffBrowser(env)
 	for _, a := range b.open("GET", "/", nil).elements("a") {
 		if textContent(a) == "View: "+api.SubjectSuspendedTenants {
-			if p := b.wantText(attribute(a, "href"), "shop0.example", "shop9.example"); strings.Contains(p.mainText, "bystander") {
+			if p := b.wantText(webuitest.Attr(a, "href"), "shop0.example", "shop9.example"); strings.Contains(p.mainText, "bystander") {
 				t.Errorf("%s lists another tenant's domain: %s", p.path, p.mainText)
 			}
 			return
@@ -219,7 +219,7 @@ func TestTheftAlertLeadsToEmergency(t *testing.T) {
 			for _, li := range b.open("GET", path, nil).elements("li") {
 				links := webuitest.FindAll(li, func(n *html.Node) bool { return n.Data == "a" })
 				if strings.Contains(textContent(li), "may still accept stolen keys") && len(links) > 0 {
-					got = attribute(links[0], "href")
+					got = webuitest.Attr(links[0], "href")
 				}
 			}
 			if got != want {

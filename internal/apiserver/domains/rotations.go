@@ -169,7 +169,7 @@ func explainLateKey(st state.State, d *state.Domain, now int64) string {
 			}
 		}
 	case state.WaitCustomer:
-		return explainMissingLink(st, d, r)
+		return explainUnreachedKey(st, d, r)
 	case state.WaitCaches:
 		// The forecast assumes that the leader has fresh keys.
 		isLateKey := func(s state.PlannedStep) bool { return s.To == keys.NextKey && s.At <= now }
@@ -180,8 +180,8 @@ func explainLateKey(st state.State, d *state.Domain, now int64) string {
 	return describeWait(wait)
 }
 
-// explainMissingLink returns why no record leads receivers to the next key of r, a ring of d.
-func explainMissingLink(st state.State, d *state.Domain, r *state.Ring) string {
+// explainUnreachedKey returns why no record leads receivers to the next key of r, a ring of d.
+func explainUnreachedKey(st state.State, d *state.Domain, r *state.Ring) string {
 	const reason = "the next key has no working DNS record"
 	// After an import, a customer's correct CNAMEs look wrong until the operator has pointed their
 	// targets to authd. But a pasted key has a slot of its own, for which authd serves no record.

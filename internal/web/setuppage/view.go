@@ -62,7 +62,7 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 	v := &setupView{
 		Setup: s, Params: params, LinkSecret: linkSecret, lang: l,
 		Name: webui.UnicodeName(s.Domain.Name), SendsAs: webui.UnicodeName(s.FromDomain),
-		Zone: webui.UnicodeName(s.Zone), awaitsProvider: params.hasJustReturned(now) && !hasOneClickArrived(s, params),
+		Zone: webui.UnicodeName(s.Zone), awaitsProvider: params.hasJustReturned(now),
 	}
 	v.ProviderName = cmp.Or(s.DNSProvider, l.Text("provider"))
 	v.addModeChoices()
