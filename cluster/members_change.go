@@ -414,7 +414,8 @@ func (ms *Members) runVoterPromotion() {
 // A memberStreaks records since when each member has met a condition without interruption, by ID.
 type memberStreaks map[string]time.Time
 
-// update records the members that meet the condition now, and returns those that have for delay.
+// update takes the members that meet some condition now, such as having caught up. It returns those
+// that were among members in every call for at least delay.
 func (since memberStreaks) update(members []Member, delay time.Duration) (ready []Member) {
 	maps.DeleteFunc(since, func(id string, _ time.Time) bool { return !containsMember(members, id) })
 	for _, m := range members {

@@ -296,8 +296,9 @@ func usesTrackingHost(p *platform.Pool) bool {
 	return len(p.TrackingAddresses) > 0 || p.TrackingCNAME != ""
 }
 
-// slotLabelAt returns the label, such as "k1", that a generated target has at index i in
-// d.Targets.Keys. It returns "" if d is corrupt.
+// slotLabelAt returns the label, such as "k1", of the slot at index i in d.Targets.Keys. If authd
+// chose the name of that slot's target, the name begins with this label. slotLabelAt returns "" if
+// d is corrupt.
 func (d *Domain) slotLabelAt(i int) string {
 	slots := len(d.CustomerNames.DKIMSelectors) / max(len(d.Rings), 1)
 	if slots > platform.DefaultSlotCount || i >= slots*len(d.Rings) {

@@ -50,7 +50,8 @@ type Pool struct {
 	spfIncludes    []dnsdata.RRset
 }
 
-// targetRRsets holds the records that a pool also serves at CNAME targets.
+// targetRRsets holds a pool's records for bounce hosts and link hosts. authd serves them in
+// delegated zones, and at the targets of the customers' CNAMEs for those hosts.
 type targetRRsets struct {
 	bounceMX, spf                                       wireRRset
 	trackingA, trackingAAAA, trackingCNAME, trackingCAA wireRRset

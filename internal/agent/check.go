@@ -105,7 +105,8 @@ type Problem struct {
 // maxDomainsShown is the maximum number of domains that [Check] lists.
 const maxDomainsShown = 20
 
-// Hint returns advice on which configuration key to check, or "" if there is none.
+// Hint tells the operator which setting to check or which command to run, or returns "" if it has
+// no advice for p.
 func (p Problem) Hint() string {
 	if err, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {
 		return certificateHint(err)

@@ -446,7 +446,7 @@ func (c *nameServerShowCmd) showSecondaryConfig(s *session) error {
 	return printSecondaryConfig(s.Stdout, secondaryconf.Config(config), c.Software)
 }
 
-// ownNameServers returns the name servers that the nodes serve.
+// ownNameServers returns the name servers whose addresses lead to the nodes, and omits secondaries.
 func (s *session) ownNameServers() ([]api.NameServer, error) {
 	servers, err := s.api.ListNameservers(s.Ctx)
 	return slices.DeleteFunc(servers, func(server api.NameServer) bool { return server.IsSecondary }), err

@@ -73,8 +73,8 @@ func (tx *replicaTx) getPosition() (p feedPosition, err error) {
 	return p, err
 }
 
-// setPosition stores how far the agent has read the change feed. The generation's position in
-// memory changes to p only when the transaction commits.
+// setPosition stores how far the agent has read the change feed. It writes p to the file of keys,
+// and updates the copy of that position in memory only when the transaction commits.
 func (tx *replicaTx) setPosition(p feedPosition) error {
 	b, err := openBucket(tx.bolt, positionBucket)
 	if err != nil {

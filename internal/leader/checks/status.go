@@ -39,7 +39,7 @@ func (c *Counters) Stats() Stats {
 	return stats
 }
 
-// Stats returns the statistics of the leader.
+// Stats returns how many DNS checks this node has run, and how far the checks are behind schedule.
 func (c *Checker) Stats() Stats {
 	stats := c.counters.Stats()
 	c.mu.Lock()
