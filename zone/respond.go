@@ -146,9 +146,11 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 		}
 	}
 	r.chooseEDNSOptions(v, cookie, from)
+	// A valid cookie proves the client's address, so its queries do not count toward the rate limit.
+	isLimited := cookie != cookieValid && r.applyRateLimit(v, from)
 	truncate := false
 	switch {
-	case cookie != cookieValid && r.applyRateLimit(v, from):
+	case isLimited:
 		r.options = ednsReplyOptions{}
 		truncate = r.canTruncate(v)
 		if truncate {

@@ -61,6 +61,14 @@ func (c *cacheCipher) prefixOf(name string) []byte {
 	return key[:len(key)-queryHashSize]
 }
 
+// hashSource returns a keyed hash of [Options.Source], which includes the agent's token. The file of
+// keys stores that hash, so that the agent notices a new token without storing the old one.
+func (c *cacheCipher) hashSource(source string) []byte {
+	h := hmac.New(sha256.New, c.key)
+	h.Write([]byte("source\n" + source)) // what keyOf hashes begins with a dot
+	return h.Sum(nil)
+}
+
 // seal returns v as encrypted JSON. The result is bound to name, the database key under which it
 // will be stored, and cannot be decrypted with another name.
 func (c *cacheCipher) seal(name []byte, v any) ([]byte, error) {

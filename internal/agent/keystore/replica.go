@@ -75,7 +75,7 @@ func openReplica(opts Options) (*replica, error) {
 	dir := newDirectory(opts)
 	r := &replica{
 		dir:             dir,
-		source:          dir.cipher.keyOf(Query{Tenant: opts.Source}),
+		source:          dir.cipher.hashSource(opts.Source),
 		logger:          opts.Logger,
 		maxFallbackSize: maxFallbackSize,
 	}
