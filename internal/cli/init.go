@@ -494,14 +494,16 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	} else {
 		text += "Without systemd, no backups are scheduled. See: authd backup save --help\n"
 	}
+	isMailServer := false
 	if pool, err := ps.api.GetPool(ps.Ctx, "default"); err == nil {
+		isMailServer = spfAllows(pool.SPF, ps.publicAddr) // a repeated command may lack --mail-server-ip
 		text += mailServerAdvice(pool.SPF, c.MailServerIP)
 		text += ipv6Advice(pool.SPF, ps.publicAddr, node.SourceIPv6())
 	}
 	if cluster.Domains.Total == 0 {
 		// The operator's own domain is the easiest one to try.
 		text += fmt.Sprintf(firstCustomerSteps, cmp.Or(ps.parentDomain(), "customer.example"))
-		if len(c.MailServerIP) == 0 {
+		if isMailServer {
 			text += "Then have Postfix sign. The command shows each change, and asks first:\n  authd agent connect\n"
 		}
 	}
