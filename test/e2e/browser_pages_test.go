@@ -233,23 +233,18 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	p.focusWithTabKey("Check now")
 	p.pressEnter()
 
-	env.postToPanel(t, "delete", "TXT", "_dmarc", "v=DMARC1; p=none; rua=mailto:dmarc@initech.example")
+	const policy = "v=DMARC1; p=none; rua=mailto:dmarc@initech.example"
+	env.postToPanel(t, "delete", "TXT", "_dmarc", policy)
 	// Most control panels append the domain to the name that the user enters.
 	env.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
 	env.postToPanel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
-	p.waitForText("Wrong name", "Change the name to send", "Correct records: 1 of 3", "Fix it at Example DNS")
+	p.waitForText("Wrong name", "Change the name to send", "Correct records: 1 of 2", "Fix it at Example DNS")
 	p.checkDefects()
 	phone.checkAllLanguages(link)
 	env.postToPanel(t, "all")
-	p.waitForText("Still to do: 1", "Correct records: 2 of 3", "has no DMARC record")
-	dmarc := evalJS[string](p, `document.querySelector("#state-3").previousElementSibling.querySelector("code").textContent`)
-	p.click("Copy the value of record 3")
-	p.waitForJS("the status that the DMARC record was copied", fmt.Sprintf("heard.includes(%q)", "Copied: "+dmarc))
-	if got := p.clipboardText(); got != dmarc {
-		t.Errorf("clipboard = %q, want %q", got, dmarc)
-	}
+	p.waitForText("Still to do: 1", "no longer has a DMARC record", "Restore the record _dmarc")
 	p.checkDefects()
-	env.postToPanel(t, "add", "TXT", "_dmarc", dmarc)
+	env.postToPanel(t, "add", "TXT", "_dmarc", policy)
 	p.waitForText("All set. Leave these records in place.")
 	if covers := evalJS[[]string](p, `covers`); len(covers) > 0 {
 		t.Errorf("status messages for screen readers cover the page: %q", covers)

@@ -19,14 +19,15 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 	pageURL := func(node int, path string) string {
 		return "http://" + loopbackAddr(c.apiPort+webPagesPortOffset+node-1) + path
 	}
-	jar, err := cookiejar.New(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	owner := &http.Client{Jar: jar, Timeout: scriptTimeout}
+	// logIn uses a new browser each time, because a login ends the session that it replaces.
 	logIn := func() *http.Cookie {
 		t.Helper()
-		resp, err := owner.PostForm(pageURL(1, "/login"),
+		jar, err := cookiejar.New(nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		browser := &http.Client{Jar: jar, Timeout: scriptTimeout}
+		resp, err := browser.PostForm(pageURL(1, "/login"),
 			url.Values{"token": {c.Token}, "next": {"/domains"}})
 		if err != nil {
 			t.Fatal(err)

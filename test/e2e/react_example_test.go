@@ -167,7 +167,7 @@ func TestReactExampleShowsEachState(t *testing.T) {
 		  "records": [{"value": "new.example", "status": "incorrect", "observed": "old.example"}]}},
 		{"domain": {"status": "ready", "from_domains": ["a.example"],
 		  "problems": [{"code": "dmarc_missing", "remedy": "Add v=DMARC1"}]}},
-		{"domain": {"status": "ready", "from_domains": ["a.example"], "problems": [{"code": "mx_missing"}]}},
+		{"domain": {"status": "ready", "from_domains": ["a.example"], "problems": [{"code": "mx_missing", "record": ""}]}},
 		null,
 		{"appearance": {}, "domain": {"status": "waiting", "from_domains": [], "problems": [],
 		  "records": [{"value": "new.example", "status": "missing"}]}}]`

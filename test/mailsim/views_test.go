@@ -136,6 +136,9 @@ func (s *viewSim) findDisagreement(d api.Domain) string {
 	list := servertest.Decode[api.DomainList](s, s.MustDo(http.StatusOK, "GET", query, ""))
 	page, title := s.setupPageText(), s.consoleText("/domains/"+d.ID, "id", "title")
 	badge := "\n" + strings.ReplaceAll(string(d.Status), "_", " ") + " "
+	if d.Status == api.StatusNeedsCustomer && d.VerifiedAt != nil && !sendsAny {
+		badge = "\nmail stopped. needs customer "
+	}
 	webhook := s.host.lastWebhook(d.ID)
 	isNotFound := func(r api.Record) bool { return r.Status != api.RecordFound }
 	isEndless := func(p api.DomainProblem) bool {

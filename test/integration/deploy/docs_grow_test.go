@@ -34,8 +34,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	for _, line := range readTranscript(l, installDocPath, installSteps[:3]...) {
-		// Run the guide up to the first customer's records.
+	for _, line := range readTranscript(l, installDocPath, installSteps...) {
 		env.runTranscriptCommand(line)
 	}
 	env.followGrowGuide()

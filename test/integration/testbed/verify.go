@@ -274,10 +274,12 @@ func CheckSPF(t testing.TB, client, mailFrom string) string {
 }
 
 // mailDMARCScript prints Mail::DMARC's result for the message on its standard input, whose signatures
-// Mail::DKIM verifies. Its argument is the resolver.
+// Mail::DKIM verifies. Its argument is the resolver. Mail::DMARC refuses a name whose top-level domain
+// is not on the public suffix list, so the script adds the two that are reserved for tests.
 const mailDMARCScript = `
 use Mail::DKIM::Verifier; use Mail::DMARC::PurePerl;
 $ENV{RES_NAMESERVERS} = shift;
+Mail::DMARC::PurePerl->new->get_public_suffix_list->{$_} = 1 for qw(example test);
 my $dkim = Mail::DKIM::Verifier->new;
 $dkim->load(STDIN);
 print Mail::DMARC::PurePerl->new(header_from => $dkim->message_originator->host, dkim => $dkim,
