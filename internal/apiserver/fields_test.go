@@ -68,6 +68,7 @@ var untestedPatchFields = map[string]string{
 	"/v1/settings verification_disabled": "only authd dev has it",
 	"/v1/settings hidden_primaries":      "it needs two secondaries in the NS records",
 	"/v1/pools/default open":             "the default pool is always open",
+	"/v1/tenants/acme as_application":    "it only says how to suspend, and stores nothing by itself",
 	"/v1/domains/PENDING signing_scope":  "only after the domain is verified",
 }
 

@@ -13,7 +13,7 @@ var allowedRenames = map[string]string{
 	"cluster/disk.MoveStore":                     "it sets existing data aside",
 	"cluster/disk.quarantine":                    "it sets a damaged snapshot aside",
 	"cluster/disk.removeOld":                     "it hides a snapshot while deleting it",
-	"internal/agent/keystore.setCurrentAside":             "it sets the old keys aside, which are valid under either name",
+	"internal/agent/keystore.setCurrentAside":    "it sets the old keys aside, which are valid under either name",
 	"internal/apiserver/listen.listenUnixSocket": "a socket does not outlive its process",
 	"internal/node.appendLines":                  "it sets a full query log aside",
 	"internal/node.renewSecretFile":              "it sets the old file aside, and then writes atomically",
