@@ -48,7 +48,7 @@ var (
 	// copiedText matches the start of a command or a record within a sentence. Nothing marks its
 	// end, so it is taken to last until that of the sentence.
 	copiedText = regexp.MustCompile(`^([Rr]un: |authd [a-z-]+ (--|(add|list|show|set|delete|check|start|rotate|` +
-		`revoke|recover|restore|purge|verify|import|save|cancel|confirm|replay|test|run)\b)|` +
+		`revoke|recover|restore|purge|verify|import|save|cancel|confirm|connect|replay|test|run)\b)|` +
 		`authd (init|join|status|serve|export)\b|(systemctl|journalctl|chmod|chown|dig|curl) |v=|` +
 		`\S+ (\d+ )?(IN )?(A|AAAA|CAA|CNAME|DS|MX|NS|TXT) (\d+ )?\S*[.:"=])`)
 
