@@ -452,7 +452,9 @@ func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int
 		}
 		rejects := w.feedItem(tenant, n).NoKeyAction == api.NoKeyRejectMail
 		d := w.feedSigner(tenant, n)
-		if describe(d) != describe(c.Signer) || rejects != (c.Reason == state.UnsignedSuspended) {
+		// The feed has items only for verified domains, so it defers a departed customer's mail.
+		shouldReject := c.Reason == state.UnsignedSuspended && !w.hasDeparted(n)
+		if describe(d) != describe(c.Signer) || rejects != shouldReject {
 			report("the feed and the key request disagree",
 				"%q from %s: %s, %s", tenant, n, describe(d), describe(c.Signer))
 		}
@@ -528,6 +530,21 @@ func reaches(d *state.Domain, n dnsdata.Name) bool {
 		hasLostScope && slices.Contains(d.FromNames, n) && n.In(d.CustomerZoneApex())
 }
 
+// hasDeparted reports whether n was listed by a suspended tenant's domain that is now lost or
+// deleted, and neither a verified domain signs for n nor an honest tenant's domain lists it.
+func (w *world) hasDeparted(n dnsdata.Name) bool {
+	lists := func(d *state.Domain) bool { return n == d.Name || slices.Contains(d.FromNames, n) }
+	for _, tenant := range honestTenants {
+		for d := range w.st.DomainsOfTenant(tenant, state.ID{}) {
+			if lists(d) {
+				return false
+			}
+		}
+	}
+	isFormerLister := func(d *state.Domain) bool { return lists(d) && w.isSuspended(d.Tenant) }
+	return w.anyProven(isFormerLister) && !w.anyProven(func(d *state.Domain) bool { return covers(d, n) })
+}
+
 // An interference is a way in which one tenant may affect another.
 type interference struct {
 	title string // in docs/reference/threat-model.md
@@ -545,6 +562,9 @@ var legitimateInterference = []interference{
 	{"Deferred instead of rejected", func(o observation, got string, w *world) bool {
 		return o.namesNoTenant() && o.kind == "key" && strings.HasPrefix(got, api.NoKeyDeferMail) &&
 			w.anyOfNoise(func(d *state.Domain) bool { return reaches(d, o.name) })
+	}},
+	{"Rejected instead of deferred", func(o observation, got string, w *world) bool {
+		return o.namesNoTenant() && o.kind == "key" && strings.HasPrefix(got, api.NoKeyRejectMail) && w.hasDeparted(o.name)
 	}},
 	{"Neighbors' SPF records", func(o observation, _ string, w *world) bool {
 		q := state.SendQuery{Tenant: o.tenant, From: o.name}
