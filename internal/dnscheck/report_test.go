@@ -114,6 +114,10 @@ func (s *scenario) renderReport() (string, error) {
 			}
 		}
 		for _, tip := range slices.DeleteFunc(slices.Clone(r.Tips), isPreflight) {
+			if tip.Code == dnscheck.CodeOfferAccepted { // authd only stores it, so it has no text
+				fmt.Fprintln(&b, "has the offered DMARC record")
+				continue
+			}
 			fmt.Fprintf(&b, "tip: %s: %s\n", tip.Code, english(tip))
 		}
 		if !s.st.Sending().CanSign(d) {
