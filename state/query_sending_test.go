@@ -236,8 +236,13 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 		}
 		return exists, isForeign
 	}
+	// signsFor reports whether d may sign for n, and lists that name or the wildcard that applies to it.
+	signsFor := func(d *Domain, n dnsdata.Name) bool {
+		entry, listers := listersByScan(all, n)
+		return slices.Contains(listers, d) && d.SignsFor(entry.WithoutWildcard())
+	}
 	listing := func(n dnsdata.Name) []string {
-		return ownersByScan(all, func(d *Domain) bool { return d.lists(n) && d.SignsFor(n) })
+		return ownersByScan(all, func(d *Domain) bool { return signsFor(d, n) })
 	}
 	nearest := func(n dnsdata.Name) (list []*Domain) {
 		for ; len(list) == 0 && n != dnsdata.Root; n = n.Parent() {
@@ -258,8 +263,10 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 	isStopped := false
 	if len(owners) == 0 && signer == nil {
 		owners = enclosing(mail.From)
+		_, listers := listersByScan(all, mail.From)
 		isStopped = slices.ContainsFunc(all, func(d *Domain) bool {
-			return d.Tenant == tenant && !d.WasNeverVerified() && d.State != DomainVerified && d.lists(mail.From)
+			lists := d.lists(mail.From) || slices.Contains(listers, d)
+			return d.Tenant == tenant && !d.WasNeverVerified() && d.State != DomainVerified && lists
 		})
 	}
 	hasSPF, foreign := spfAround(mail.From)
@@ -287,7 +294,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 		if users == nil && !(isStopped && n == mail.From) {
 			users = listing(n)
 			isDisplacing := slices.ContainsFunc(all, func(d *Domain) bool {
-				return d.State == DomainVerified && d.lists(n) && d.SignsFor(n) && d.health.HasProof()
+				return d.State == DomainVerified && signsFor(d, n) && d.health.HasProof()
 			})
 			for _, d := range nearest(n) {
 				if slices.Contains(enclosing(n), d.Tenant) && (d.health.HasProof() || !isDisplacing) {
