@@ -35,7 +35,7 @@ func TestRestoreOldBackup(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("authd init needs Linux")
 	}
-	exchanges := atStorageVersion(state.MaxStorageVersion, readExchanges(t, oldBackupDir+"answers.txt"))
+	exchanges := manifest{}.atStorageVersion(state.MaxStorageVersion, readExchanges(t, oldBackupDir+"answers.txt"))
 	synctest.Test(t, func(t *testing.T) {
 		sleepUntilOldBackup()
 		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")

@@ -44,8 +44,8 @@ func readExchanges(t *testing.T, path string) (list []exchange) {
 }
 
 // atStorageVersion returns recorded exchanges as a cluster answers them at the given storage
-// version. It holds all answers that a version has changed on purpose.
-func atStorageVersion(version uint16, recorded []exchange) (list []exchange) {
+// version. It holds all answers that a version has changed on purpose. m describes the recording.
+func (m manifest) atStorageVersion(version uint16, recorded []exchange) (list []exchange) {
 	for _, e := range recorded {
 		e.answer = slices.Clone(e.answer)
 		for i, line := range e.answer {
@@ -59,7 +59,7 @@ func atStorageVersion(version uint16, recorded []exchange) (list []exchange) {
 		}
 		list = append(list, e)
 	}
-	if version >= 7 {
+	if m.StorageVersion < 7 && version >= 7 {
 		addWildcards(list)
 	}
 	return list

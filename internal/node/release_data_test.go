@@ -37,6 +37,8 @@ var releaseDigests = map[string]string{
 type manifest struct {
 	Time     time.Time `json:"time"`     // shortly after the last change
 	Checksum string    `json:"checksum"` // of the state at the end of the log in log.zip
+	// StorageVersion is that of the recorded data. It is 0 in recordings from before version 7.
+	StorageVersion uint16 `json:"storage_version,omitzero"`
 }
 
 // TestDataOfReleasesOpens opens what each release has stored, with no release in between.
@@ -101,7 +103,7 @@ func checkRecording(t *testing.T, dir string) {
 		runAtRecordedTime(archive, func(t *testing.T) {
 			nodeDir := unzipNode(t, filepath.Join(dir, archive))
 			n := restartSimulatedNode(t, nodeDir)
-			n.checkAnswers(atStorageVersion(n.node.State().StorageVersion().Number, exchanges), "")
+			n.checkAnswers(m.atStorageVersion(n.node.State().StorageVersion().Number, exchanges), "")
 
 			n.propose(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
 			for n.node.State().IsRescheduling() {
@@ -109,7 +111,7 @@ func checkRecording(t *testing.T, dir string) {
 			}
 			n.stop()
 			n = restartSimulatedNode(t, nodeDir)
-			n.checkCarriesOn(atStorageVersion(state.MaxStorageVersion, exchanges), dir)
+			n.checkCarriesOn(m.atStorageVersion(state.MaxStorageVersion, exchanges), dir)
 		})
 	}
 	runAtRecordedTime("backup", func(t *testing.T) {
@@ -118,7 +120,7 @@ func checkRecording(t *testing.T, dir string) {
 			restored[slices.IndexFunc(restored, func(e exchange) bool { return e.question == changed.question })] = changed
 		}
 		n := restoreOnNewNode(t, dir+"/backup.snapshot", dir+"/recovery.key")
-		n.checkCarriesOn(atStorageVersion(state.MaxStorageVersion, restored), dir)
+		n.checkCarriesOn(m.atStorageVersion(state.MaxStorageVersion, restored), dir)
 	})
 }
 

@@ -68,6 +68,7 @@ func TestRecordRelease(t *testing.T) {
 		saveExchanges(t, out, "answers.txt", exchanges)
 		saveFile(t, out, "pasted.zone", s.pastedZone)
 		m = s.saveNodeFiles(out)
+		m.StorageVersion = s.node.State().StorageVersion().Number
 	})
 	text, err := json.Marshal(m)
 	must(t, err)
