@@ -26,7 +26,8 @@ func PostfixOptions(ctx context.Context, opts Options) (postfix.Options, error) 
 		return postfix.Options{}, err
 	}
 	if problems, _ := c.checkRunning(ctx, ""); len(problems) > 0 {
-		return postfix.Options{}, fmt.Errorf("%s: %w. For advice, run: authd agent check", problems[0].Subject, problems[0].Err)
+		return postfix.Options{}, fmt.Errorf("%s: %w. For advice, run: authd agent check",
+			problems[0].Subject, problems[0].Err)
 	}
 	return c.postfixOptions(opts.ConfigPath), nil
 }

@@ -92,11 +92,13 @@ func (c *agentConnectCmd) planOptions(env *cmdenv.Env, parent *agentCmd) (opts p
 	switch {
 	case hasNoAgent && !needsSigner: // an MX host
 	case hasNoAgent:
-		return opts, fmt.Errorf("%w. Set up the agent as in docs/how-to/mail-servers.md, or name another milter with --milter", err)
+		return opts, fmt.Errorf("%w. Set up the agent as in docs/how-to/mail-servers.md, or name another "+
+			"milter with --milter", err)
 	case err != nil:
 		return opts, err
 	case len(opts.Signer) == 0 && needsSigner:
-		return opts, fmt.Errorf("%s has no [milter] section. Add one, or name the milter that signs with --milter", parent.Config)
+		return opts, fmt.Errorf("%s has no [milter] section. Add one, or name the milter that signs "+
+			"with --milter", parent.Config)
 	}
 	opts.Logins = c.Logins
 	opts.Close = c.Close

@@ -31,7 +31,9 @@ const offeredPolicy = "v=DMARC1; p=none"
 // adviceAboutOffer returns the advice with the given code about the DMARC record that authd has
 // suggested at name. The same codes are used for required records, so the advice gets an extra
 // value, "record", by which its readers can tell the two apart.
-func (c *checker) adviceAboutOffer(code string, name dnsdata.Name, rrType, value string, pairs ...string) health.Advice {
+func (c *checker) adviceAboutOffer(
+	code string, name dnsdata.Name, rrType, value string, pairs ...string,
+) health.Advice {
 	record := []string{"record", name.Host(), "type", rrType, "name", c.relativeToCustomerZone(name), "value", value}
 	return newAdvice(code, append(record, pairs...)...)
 }

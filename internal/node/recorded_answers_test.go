@@ -53,7 +53,7 @@ func (m manifest) atStorageVersion(version uint16, recorded []exchange) (list []
 				e.answer[i] = strings.Replace(line, `"v=DMARC1"`, `"v=DMARC1;"`, 1)
 			}
 		}
-		// In every version, a deleted domain of a suspended tenant now has its mail rejected.
+		// In every version, a deleted domain of a suspended tenant has its mail rejected.
 		if strings.Contains(e.question, "/v1/dkim/send.moved.example?tenant=old-corp ") {
 			e.answer = []string{"status 404"}
 		}

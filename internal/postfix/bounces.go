@@ -53,7 +53,8 @@ func (p *planner) receiveBounces() error {
 		p.set(bounceClass, "permit_mynetworks, check_sasl_access static:REJECT, "+
 			"check_recipient_access static:{REDIRECT "+name+"@localhost}, permit", accept)
 	} else if !strings.Contains(p.Expanded[bounceClass], " "+name+"@") {
-		return fmt.Errorf("--bounces: Postfix already receives bounces under another name, which %s in main.cf has", bounceClass)
+		return fmt.Errorf("--bounces: Postfix already receives bounces under another name, which %s in "+
+			"main.cf has", bounceClass)
 	}
 
 	p.prepend("smtpd_restriction_classes", []string{bounceClass}, accept)
@@ -159,7 +160,8 @@ func (p *planner) keepLoginsFromBounces() error {
 	for _, s := range p.smtpServices() {
 		reachesClass := listHas(p.effective(s, "smtpd_relay_restrictions"), "check_recipient_access", table)
 		if p.takesLogins(s) && !s.isPort25() && !reachesClass {
-			p.prepend(s.setting("smtpd_relay_restrictions"), []string{"check_recipient_access", "pipemap:{" + table + ",static:REJECT}"},
+			p.prepend(s.setting("smtpd_relay_restrictions"),
+				[]string{"check_recipient_access", "pipemap:{" + table + ",static:REJECT}"},
 				"Let no login fill the mailbox for bounces.")
 		}
 	}

@@ -44,7 +44,8 @@ func (p *planner) connectSigner() error {
 		}
 		services = append(services, s)
 		if !p.callsSigner(s) {
-			p.announce("The service %s will refuse the mail of each login that is neither a tenant's ID nor in trusted_logins.", s)
+			p.announce("The service %s will refuse the mail of each login that is neither a tenant's ID nor "+
+				"in trusted_logins.", s)
 		}
 	}
 	// An operator who has given the signer to another service without logins has chosen that port.

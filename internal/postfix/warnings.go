@@ -13,7 +13,8 @@ import (
 func (p *planner) warnOfOpenWays() {
 	remedy := fmt.Sprintf("Once your applications use port %s, run: %s --close", signingPort, p.opts.Command)
 	if p.hasSigner(p.Expanded["smtpd_milters"]) || p.hasSigner(p.Expanded["non_smtpd_milters"]) {
-		p.warn("Postfix's main.cf names the signing milter, which defers incoming mail, bounces and the mail of cron. %s", remedy)
+		p.warn("Postfix's main.cf names the signing milter, which defers incoming mail, bounces and the "+
+			"mail of cron. %s", remedy)
 		return
 	}
 	for _, s := range p.smtpServices() {
@@ -54,7 +55,8 @@ func (p *planner) warnOfSTARTTLS() {
 	usesObsoleteSwitch := inherited == "" && p.isEnabled(s, "smtpd_use_tls")
 	isOffered := inherited == "may" || usesObsoleteSwitch
 	if p.ownsSigner(s) && isOffered && !isDecided {
-		p.warn("port %s offers STARTTLS, and most mail libraries refuse its certificate. If no application insists on TLS, run: "+
+		p.warn("port %s offers STARTTLS, and most mail libraries refuse its certificate. If no "+
+			"application insists on TLS, run: "+
 			"postconf -P %s=none && postfix reload. Otherwise, run that with may in place of none", signingPort, level)
 	}
 }

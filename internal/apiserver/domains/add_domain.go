@@ -213,7 +213,9 @@ func pendingExpiry(st state.State, now time.Time) int64 {
 //
 // It returns the domain and the commands that restore it with the From names of c, or nil if there
 // is none. The restored domain keeps the settings that only an admin can change.
-func findDeletedPendingDomain(req *request.Request, c state.AddDomain, mode api.DomainMode) (*state.Domain, []state.Command) {
+func findDeletedPendingDomain(
+	req *request.Request, c state.AddDomain, mode api.DomainMode,
+) (*state.Domain, []state.Command) {
 	for _, old := range listCandidates(req.State, c.Tenant, c.FromNames[0], mode) {
 		commands := []state.Command{state.RestoreDomain{ID: old.ID}}
 		if !slices.Equal(old.FromNames, c.FromNames) {

@@ -67,7 +67,9 @@ func offeredRecord(st state.State, d *state.Domain) (r api.Record, p health.Prob
 	}
 	i := slices.IndexFunc(problems, namesOffer)
 	// With any other problem of the policy, the customer has a record that ours would stand beside.
-	hasOtherRecord := slices.ContainsFunc(problems, func(p health.Problem) bool { return i18n.ReportsMissingPolicy(p.Code) })
+	hasOtherRecord := slices.ContainsFunc(problems, func(p health.Problem) bool {
+		return i18n.ReportsMissingPolicy(p.Code)
+	})
 	if i < 0 && !hasOtherRecord {
 		i = slices.IndexFunc(problems, isAcceptedOffer)
 	}

@@ -300,7 +300,9 @@ const (
 
 // querySOAAtAddresses queries each address for the SOA record of apex, and returns the results in
 // the same order.
-func (ch *Checker) querySOAAtAddresses(ctx context.Context, apex dnsdata.Name, addresses []netip.Addr) []zone.ParentHost {
+func (ch *Checker) querySOAAtAddresses(
+	ctx context.Context, apex dnsdata.Name, addresses []netip.Addr,
+) []zone.ParentHost {
 	ctx, cancel := context.WithTimeout(ctx, ownServerQueryTimeout)
 	defer cancel()
 	return parallel.MapLimit(addresses, maxConcurrentOwnServerQueries, func(a netip.Addr) zone.ParentHost {

@@ -21,7 +21,9 @@ import (
 
 // querySigningSecondary fetches the zone's DNSSEC keys from the signing secondary, checks that the
 // other secondaries have them, and stores the results in view.
-func (ch *Checker) querySigningSecondary(ctx context.Context, st state.State, apex dnsdata.Name, view *zone.ParentView) {
+func (ch *Checker) querySigningSecondary(
+	ctx context.Context, st state.State, apex dnsdata.Name, view *zone.ParentView,
+) {
 	signing, ok := st.PlatformConfig().DNSSECSigningSecondary()
 	if !ok || ch.cfg.QueryDS == nil {
 		return

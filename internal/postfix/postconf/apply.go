@@ -46,7 +46,8 @@ func Apply(settings postfix.Settings, plan *postfix.Plan, w io.Writer) (undo str
 			return "", fmt.Errorf("a command failed (%w), and so did the way back (%w). Repair the cause, and run: %s",
 				err, undoErr, undo)
 		}
-		return "", errors.Join(fmt.Errorf("a command failed (%w), so main.cf and master.cf are as they were", err), os.RemoveAll(saved))
+		return "", errors.Join(fmt.Errorf("a command failed (%w), so main.cf and master.cf are "+
+			"as they were", err), os.RemoveAll(saved))
 	}
 	return undo, nil
 }

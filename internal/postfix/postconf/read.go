@@ -47,7 +47,8 @@ func Read(ctx context.Context) (postfix.Settings, error) {
 		cmd.Stderr = &complaints
 		out, err := cmd.Output()
 		if err != nil {
-			return postfix.Settings{}, fmt.Errorf("run postconf %s: %w: %s", listing.flags, err, strings.TrimSpace(complaints.String()))
+			return postfix.Settings{}, fmt.Errorf("run postconf %s: %w: %s",
+				listing.flags, err, strings.TrimSpace(complaints.String()))
 		}
 		for line := range strings.Lines(string(out)) {
 			name, value, _ := strings.Cut(line, " =")

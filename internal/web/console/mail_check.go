@@ -93,7 +93,8 @@ func (req *request) tenantsForName(from string) (tenants []string, hasMore bool,
 		return nil, false, err
 	}
 	// As an address, the name matches no longer one that contains it.
-	nearby, err := req.ListDomainsPage(req.ctx, api.DomainFilter{AllTenants: true, Query: "@" + from}, "", maxSearchResults)
+	filter := api.DomainFilter{AllTenants: true, Query: "@" + from}
+	nearby, err := req.ListDomainsPage(req.ctx, filter, "", maxSearchResults)
 	if err != nil {
 		return nil, false, err
 	}
