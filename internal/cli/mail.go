@@ -236,6 +236,8 @@ func printMailReport(w io.Writer, from string, c *mailReport, messageErr error) 
 		summary += " if your application asks first. Otherwise it may leave without a valid signature"
 	case c.Sender.Action == api.ActionSend && messageErr != nil:
 		summary = "is approved, but this message did not pass the check"
+	case c.Sender.Action == api.ActionSend && len(c.Issues) > 0:
+		summary = "is approved, but the platform has a critical issue"
 	}
 	fmt.Fprintf(w, "Mail from %s (tenant %s) %s.\n", from, c.Tenant, summary)
 	if c.Sender.FallbackAddress != nil {

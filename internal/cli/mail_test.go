@@ -21,6 +21,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 	"authd/state/platform"
@@ -357,6 +358,27 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 		if status != tt.status || !strings.Contains(out.String(), tt.want) {
 			t.Errorf("%+v: mail check = %d:\n%s", tt, status, &out)
 		}
+	}
+}
+
+// An operator reads the first line first, so it must not say that all is well while no mail is signed.
+func TestMailCheckBeginsWithCriticalIssue(t *testing.T) {
+	e := servertest.New(t)
+	e.AddDelegatedDomain("acme", "send.shop.example")
+	run := startAPI(t, e)
+	const only, other = "00000000000000a1", "00000000000000a2"
+	e.AddMailServer(e.Now, only)
+	e.RecordSigner(cluster.SignerContact{TokenID: only, Address: "192.0.2.25", LastRequestAt: e.Now.Unix(), Polls: true})
+	e.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+only, "")
+
+	out := run(ExitOK, "mail", "check", "a@send.shop.example")
+	first, rest, _ := strings.Cut(out, "\n")
+	if !strings.HasSuffix(first, "has a critical issue.") || !strings.Contains(rest, "no mail is signed") {
+		t.Errorf("after the only mail server's token was revoked, mail check printed:\n%s", out)
+	}
+	e.AddMailServer(e.Now, other)
+	if out := run(ExitOK, "mail", "check", "a@send.shop.example"); !strings.Contains(out, "can be sent") {
+		t.Errorf("with another mail server, mail check printed:\n%s", out)
 	}
 }
 

@@ -209,7 +209,7 @@ func commandsToRestoreOnNewMachine(l *testnet.Lab) []string {
 	return commandsInSection(l, recoveryPath, "### If all nodes are lost")[:2]
 }
 
-const canSendScript = "authd mail check hello@news.acme.example | grep ') can be sent'"
+const canSendScript = "authd mail check hello@news.acme.example | grep -e ') can be sent' -e ') is approved'"
 
 // commandsInSection returns the indented lines below a heading of the Markdown file at path.
 func commandsInSection(l *testnet.Lab, path, heading string) (commands []string) {
