@@ -49,8 +49,9 @@ type disasterLab struct {
 	numVerifiedAtServer       int
 }
 
-// startDisasterLab installs the packages in the lab's directory dist. The first node is machine1.
-func startDisasterLab(l *testnet.Lab, nodes ...string) *disasterLab {
+// startDisasterLab installs the packages in the lab's directory dist, and sets Postfix up as the file
+// installGuide says, which must be of the same release. The first node is machine1.
+func startDisasterLab(l *testnet.Lab, installGuide string, nodes ...string) *disasterLab {
 	d := &disasterLab{freshHostEnv: newSystemdEnv(l)}
 	d.flushResolver()
 	for _, address := range append([]string{mailMachine}, nodes...) {
@@ -82,7 +83,7 @@ mv signer.token /etc/authd-dns-agent/token; mv ca.pem /etc/authd-dns-agent
 echo 'trusted_networks = ["192.0.2.0/24"]' >>/etc/authd-dns-agent/agent.toml
 `+protectAgentFilesCommands(l)+`systemctl enable --now authd-dns-agent
 `+startRelayScript)
-	for _, line := range readTranscript(l, installDocPath, "## 4. Have Postfix sign") {
+	for _, line := range readTranscript(l, installGuide, "## 4. Have Postfix sign") {
 		d.shell(mailMachine, line.command)
 	}
 	d.inbox = testbed.StartInbox(l, "192.0.2.1") // sendMail verifies the mail

@@ -35,7 +35,7 @@ func TestRunbookUnderSystemd(t *testing.T) {
 	t.Run("OnlyNodeMoves", func(t *testing.T) {
 		if l := testnet.EnterLab(t); l != nil {
 			makeRelease(l, "packages")
-			startDisasterLab(l, machine1).runWithMail((*disasterLab).moveOnlyNode)
+			startDisasterLab(l, installDocPath, machine1).runWithMail((*disasterLab).moveOnlyNode)
 		}
 	})
 	for _, test := range []struct {
@@ -61,7 +61,7 @@ func TestRunbookUnderSystemd(t *testing.T) {
 				return
 			}
 			makeRelease(l, "packages")
-			startDisasterLab(l, machine1, machine2, machine3).runWithMail(test.run)
+			startDisasterLab(l, installDocPath, machine1, machine2, machine3).runWithMail(test.run)
 		})
 	}
 }

@@ -26,7 +26,8 @@ func TestUpgradeUnderSystemd(t *testing.T) {
 	makeReleaseWithTags(l, "packages", "")
 	l.Run("sh", "-ec", "cd $0; mv dist new; ln -s $1 dist", l.Dir, oldPackageDir(l))
 	nodes := []string{machine1, machine2, machine3}
-	u := &upgradeLab{disasterLab: startDisasterLab(l, nodes...), nodes: nodes}
+	oldGuide := filepath.Join(testbed.PreviousSource(l), "docs/how-to/install.md")
+	u := &upgradeLab{disasterLab: startDisasterLab(l, oldGuide, nodes...), nodes: nodes}
 	u.prepare()
 	u.runWithMail(func(*disasterLab) {
 		u.roll(commandsInSection(l, upgradePath, "## Install a new release")[1:3])
@@ -84,7 +85,7 @@ func (u *upgradeLab) roll(commands []string) {
 }
 
 // checkUpgraded checks that nothing was lost, and that the customers, the old agent, the secondary
-// and the backup job work as they are. It then upgrades the agent.
+// and the backup job work as they are. It then upgrades the agent, and Postfix's settings.
 func (u *upgradeLab) checkUpgraded() {
 	for _, address := range u.nodes {
 		u.shell(address, fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
@@ -113,6 +114,7 @@ func (u *upgradeLab) checkUpgraded() {
 
 	u.runAgentCommands(u.agentUpgradeCommands())
 	u.waitOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns-agent"))
+	u.shell(mailMachine, "authd agent connect; authd agent check")
 	u.checkCustomers()
 	u.checkMessage(machine1, u.guide.check)
 	u.waitOnMachine(`status=$(authd status -o json) || true; echo "$status"; [[ $status != *'"critical"'* ]]`)
