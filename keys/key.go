@@ -34,6 +34,9 @@ func (k Key) Bits() int {
 	if k.Algorithm() == Ed25519 {
 		return 8 * ed25519.PublicKeySize
 	}
+	if !k.Imported && k.Payload != "" {
+		return newKeyRSABits // parsing would slow the list of all keys, which names the size of each
+	}
 	// ParseRecord would repeat the slow tests for weak keys.
 	der, _ := base64.StdEncoding.DecodeString(strings.TrimPrefix(k.Payload, payloadPrefix(RSA)))
 	public, _ := x509.ParsePKIXPublicKey(der)
@@ -56,7 +59,8 @@ func (k Key) IsShort() bool {
 // Fingerprint returns 32 hexadecimal digits that identify the key. A selector does not, because it
 // is reused.
 func (k Key) Fingerprint() string {
-	sum := sha256.Sum256([]byte(k.Payload))
+	var buffer [512]byte // fits a generated key's record, which a conversion would copy to the heap
+	sum := sha256.Sum256(append(buffer[:0], k.Payload...))
 	return hex.EncodeToString(sum[:16])
 }
 

@@ -18,7 +18,7 @@ import (
 const ClockSkewMargin = 60
 
 const (
-	newKeyRSABits     = 2048      // size of generated keys
+	newKeyRSABits     = 2048      // size of all generated keys, also those stored earlier
 	minRSABits        = 1024      // the shortest that verifiers accept (RFC 8301, section 3.2)
 	maxRSABits        = 4096      // the longest that verifiers must support (RFC 8301, section 3.2)
 	minRSAExponent    = 65537     // smaller exponents have a history of verifier bugs

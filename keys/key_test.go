@@ -27,6 +27,20 @@ func TestKeySize(t *testing.T) {
 	}
 }
 
+// Bits does not parse a generated key, so it must agree with what Generate really does.
+func TestBitsOfGeneratedKey(t *testing.T) {
+	pair, err := Generate(nil, RSA)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := (Key{Payload: pair.Payload()}).Bits(), pair.public.rsa.N.BitLen(); got != want {
+		t.Errorf("Bits() = %d, want %d", got, want)
+	}
+	if got := (Key{}).Bits(); got != 0 {
+		t.Errorf("Bits() of an empty slot's key = %d, want 0", got)
+	}
+}
+
 func TestPolicyBounds(t *testing.T) {
 	const day = 24 * time.Hour
 	both := []Algorithm{Ed25519, RSA}

@@ -78,9 +78,13 @@ func (r DKIMRecord) CheckUsable() error {
 func DKIMKeyTag(text string) (key string, ok bool) {
 	isSpace := func(r rune) bool { return r <= ' ' && strings.ContainsRune(whiteSpace, r) }
 	for _, tag := range splitTags(text) {
-		if tag.Name == "p" {
-			return strings.Join(strings.FieldsFunc(tag.Value, isSpace), ""), true
+		if tag.Name != "p" {
+			continue
 		}
+		if !strings.ContainsAny(tag.Value, whiteSpace) { // as is usual, and far quicker to test
+			return tag.Value, true
+		}
+		return strings.Join(strings.FieldsFunc(tag.Value, isSpace), ""), true
 	}
 	return "", false
 }
