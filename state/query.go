@@ -4,7 +4,15 @@ package state
 // query files, so a release can change their answers without a new storage version.
 
 // Sending is the view of a [State] that says who may send from a name, with which keys and hosts.
-type Sending struct{ st State }
+type Sending struct {
+	st      State
+	decoded *Domain // a domain of st that need not be decoded again, or nil
+}
+
+// WithDecoded returns a view that gives the same answers as v, but may return d itself instead of
+// decoding that domain again. That halves the work of a caller that lists all domains, and asks who
+// signs for each. d must be an unmodified domain of the same state.
+func (v Sending) WithDecoded(d *Domain) Sending { return Sending{v.st, d} }
 
 // KeyStatus is the view of a [State] that reports on rotations and stolen keys, and predicts their
 // steps.
@@ -17,7 +25,7 @@ type Lists struct{ st State }
 type Transfers struct{ st State }
 
 // Sending returns the view for questions about mail.
-func (st State) Sending() Sending { return Sending{st} }
+func (st State) Sending() Sending { return Sending{st: st} }
 
 // KeyStatus returns the view for questions about rotations and stolen keys.
 func (st State) KeyStatus() KeyStatus { return KeyStatus{st} }

@@ -172,6 +172,9 @@ func (v Sending) DomainsListing(n dnsdata.Name) []*Domain {
 // It modifies ids.
 func (v Sending) candidates(ids []ID, s DomainFilter) []*Domain {
 	ids = v.st.idsOfTenants(ids, s)
+	if v.decoded != nil && len(ids) == 1 && ids[0] == v.decoded.ID {
+		return []*Domain{v.decoded}
+	}
 	return v.st.findDomains(ids[:min(len(ids), maxSigningCandidates)])
 }
 

@@ -17,6 +17,7 @@ import (
 // A feedPageBuilder builds one page of the feed for one client, from a single version of the state.
 type feedPageBuilder struct {
 	st                state.State
+	sending           state.Sending // of st
 	caller            request.Identity
 	clientNamesTenant bool // the client names the tenant in its key requests
 	limit             int
@@ -40,6 +41,7 @@ type tenantFromDomain struct {
 func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *feedPageBuilder {
 	f := &feedPageBuilder{
 		st:                     st,
+		sending:                st.Sending(),
 		caller:                 caller,
 		clientNamesTenant:      !caller.ImpliesSendingTenant(),
 		limit:                  limit,
@@ -171,7 +173,7 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 // key must learn that, although no event concerns the wildcard's tenant.
 func (f *feedPageBuilder) addNamesBelowWildcards(names []dnsdata.Name) {
 	for _, n := range names {
-		for _, tenant := range f.st.Sending().WildcardTenantsAbove(n) {
+		for _, tenant := range f.sending.WildcardTenantsAbove(n) {
 			if f.caller.CanAccessTenant(tenant) {
 				f.addNames([]dnsdata.Name{n}, tenant, false)
 			}
@@ -201,6 +203,9 @@ func formerNames(e *audit.Event) (names []dnsdata.Name, ok bool) {
 // scanDomains continues the scan at cursor c until the page is full or the scan ends. It returns
 // the next cursor.
 func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
+	if c.scanKind == scanKindAllSigningDomains {
+		f.items = slices.Grow(f.items, min(f.limit, f.st.DomainCount()))
+	}
 	for d := range f.domainsToScan(c) {
 		if len(f.listedNames) >= f.limit || f.scanned >= request.MaxScanPerPage {
 			c.nextDomainID, f.hasMore = d.ID, true
@@ -208,6 +213,7 @@ func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 		}
 		f.scanned++
 		if f.caller.CanAccessTenant(d.Tenant) && d.State == state.DomainVerified {
+			f.sending = f.sending.WithDecoded(d) // usually, d itself signs for its names
 			f.addNames(d.ListedNames(), d.Tenant, c.scanKind == scanKindAllSigningDomains)
 		}
 	}
@@ -258,7 +264,7 @@ func (f *feedPageBuilder) addNames(names []dnsdata.Name, tenant string, isFullLi
 		f.listedNames[key] = true
 		item := api.FromDomainKeys{From: n.Host(), Tenant: tenant}
 		item.Selectors = []api.SigningSelector{}
-		switch c := f.st.Sending().ChooseListed(n, sender); {
+		switch c := f.sending.ChooseListed(n, sender); {
 		case c.Signer != nil:
 			f.setSigningDomain(&item, n, c.Signer)
 		case c.Reason == state.UnsignedSuspended:
