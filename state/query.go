@@ -10,8 +10,8 @@ type Sending struct {
 }
 
 // WithDecoded returns a view that gives the same answers as v, but may return d itself instead of
-// decoding that domain again. That halves the work of a caller that lists all domains, and asks who
-// signs for each. d must be an unmodified domain of the same state.
+// decoding that domain again. That halves the decoding for a caller that lists all domains, and asks
+// who signs for each. d must be an unmodified domain of the same state.
 func (v Sending) WithDecoded(d *Domain) Sending { return Sending{v.st, d} }
 
 // KeyStatus is the view of a [State] that reports on rotations and stolen keys, and predicts their
