@@ -35,7 +35,9 @@ func (k Key) Bits() int {
 		return 8 * ed25519.PublicKeySize
 	}
 	if !k.Imported && k.Payload != "" {
-		return newKeyRSABits // parsing would slow the list of all keys, which names the size of each
+		// authd generates RSA keys of only one size. Parsing the record would slow the list of all
+		// keys, which names the size of each.
+		return newKeyRSABits
 	}
 	// ParseRecord would repeat the slow tests for weak keys.
 	der, _ := base64.StdEncoding.DecodeString(strings.TrimPrefix(k.Payload, payloadPrefix(RSA)))

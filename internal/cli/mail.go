@@ -40,7 +40,8 @@ type mailCheckCmd struct {
 func (mailCheckCmd) Help() string {
 	return `Checks the customer's DNS now. Then prints the answer that your application gets for the address, the
 problems of its domain and its pool, and the cluster's related issues. If the check is not possible, the
-command says so, and how old its knowledge is. The exit status is 0 if mail can be sent from the address.
+command says so, and how old its knowledge is. The exit status is 0 if your application may send from the
+address. A critical issue can still stop that mail, so monitor the platform with authd status.
 
     authd mail check orders@customer.example
     authd mail check ann@gmail.com --tenant acme
