@@ -190,7 +190,7 @@ func TestPublishingUndoesWithdrawal(t *testing.T) {
 	for _, layout := range [][2]string{
 		{"1", "2 3"}, // as in the guide
 		{"3", "1 2"}, // after the first node was replaced
-		{"1", "2"},   // as in the guide of v0.15.0
+		{"1", "2"},   // the third node is not published
 	} {
 		published := expandAddresses(layout[0] + " " + layout[1])
 		for i, dead := range expandAddresses("1 2 3")[:len(published)] {

@@ -95,7 +95,6 @@ type linkedPackage struct {
 	Standard        bool
 	Module          struct {
 		Path, Version, Dir string
-		Replace            *struct{ Version string }
 		Main               bool
 	}
 }
@@ -128,9 +127,6 @@ func linkedPackages(t *testing.T) (linked []linkedPackage) {
 			p.Module.Version = "the standard library"
 			p.Module.Dir = goRoot(t)
 			p.Dir = p.Module.Dir
-		}
-		if p.Module.Replace != nil {
-			p.Module.Version = p.Module.Replace.Version
 		}
 		if p.Module.Main || p.Standard && licensed["go.dev"] {
 			continue

@@ -209,6 +209,7 @@ func commandsToRestoreOnNewMachine(l *testnet.Lab) []string {
 	return commandsInSection(l, recoveryPath, "### If all nodes are lost")[:2]
 }
 
+// canSendScript succeeds if authd approves the customer's address, even if the platform has a critical issue.
 const canSendScript = "authd mail check hello@news.acme.example | grep -e ') can be sent' -e ') is approved'"
 
 // commandsInSection returns the indented lines below a heading of the Markdown file at path.

@@ -151,7 +151,7 @@ func (u *upgradeLab) customerRecords(node string) (records string) {
 	for _, domain := range []string{delegatedCustomer, cnameCustomer} {
 		var shown struct {
 			Domain struct{ Records []api.Record }
-		} // what all releases have
+		}
 		out := u.on(node).runOnMachine("authd domain show -o json " + domain)
 		if err := json.Unmarshal([]byte(out), &shown); err != nil || len(shown.Domain.Records) == 0 {
 			u.Fatalf("authd domain show = %s, %v; want records", out, err)
