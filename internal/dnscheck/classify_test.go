@@ -49,9 +49,15 @@ func (fixedViewsProber) NSECDenialTTL(context.Context,
 // newTestDomain returns a state that has one domain in CNAME mode, and that domain.
 func newTestDomain(t *testing.T) (state.State, *state.Domain) {
 	t.Helper()
+	return newTestDomainAt(t, state.MaxStorageVersion)
+}
+
+// newTestDomainAt is like [newTestDomain], but the state has the given storage version.
+func newTestDomainAt(t *testing.T, version uint16) (state.State, *state.Domain) {
+	t.Helper()
 	st := state.Empty()
 	for _, c := range []state.Command{
-		state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}},
+		state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: version}},
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
 		platform.PutZone{Apex: parseNameOrEmpty("p-dns.test"), Contact: parseNameOrEmpty("mail.p-dns.test")},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{RotationPolicy: keys.DefaultPolicy(), SPFAll: "~all"}},
