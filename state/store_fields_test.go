@@ -24,7 +24,7 @@ const (
 	storedFieldsFile = "../testdata/stored-fields.txt"
 	// pinnedStorageVersion is the newest version whose formats and rules must not change. A release
 	// raises it to MaxStorageVersion.
-	pinnedStorageVersion = 6
+	pinnedStorageVersion = 7
 )
 
 const pinnedFieldsAdvice = `Nodes of the previous release would be fenced during an upgrade, so -update refuses this.

@@ -31,6 +31,7 @@ var releaseDigests = map[string]string{
 	"v0.17.0": "4ebbe57d0389c64492967303d49ae465ebc56daa87ec53ee4c658cfea4fc125d",
 	"v0.18.0": "646e5523e474d1e1a8368ba31e2fc464fceb52b4750960464f0a59db5940c723",
 	"v0.19.0": "2d387dabe8bc530d7bcec1132eb41599e0a1ebce9dad9823f8420116cc08fc03",
+	"v0.20.0": "a6e71c1213af3c658422748f4a56b3e83cdce49c3f741acd23584d152f39b8e0",
 }
 
 // A manifest describes a release's recording.

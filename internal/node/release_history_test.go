@@ -149,7 +149,7 @@ func (s *history) addPlatform() {
 }
 
 func (s *history) addAccounts() {
-	for id := range strings.FieldsSeq("platform acme globex initech hooli squatter paused importer departed") {
+	for id := range strings.FieldsSeq("platform acme globex initech hooli squatter paused unpaid importer departed") {
 		s.do("POST /v1/tenants", `{"id": %q, "name": "%[1]s & Söhne"}`, id)
 	}
 	s.do("PATCH /v1/tenants/globex", `{"pool": "both"}`)
@@ -243,10 +243,16 @@ func (s *history) addLateDomains() {
 	}
 	s.add("acme", "deleted-zone.example", api.ModeDelegated)
 	s.add("paused", "paused.example", api.ModeCNAME)
+	s.add("unpaid", "unpaid.example", api.ModeCNAME)
+	wildcard := s.add("platform", "accounts.example", api.ModeCNAME)
+	s.do("PUT "+wildcard+"/from-domains", `{"from_domains": ["accounts.example", "*.accounts.example"]}`)
+	s.questions = append(s.questions, "api root GET /v1/tenants/platform/senders/shop.accounts.example . action")
 	s.add("initech", "broken.example", api.ModeCNAME)
 	s.publish(s.claim("initech", "no-links.example", api.ModeCNAME), api.PurposeTracking)
 	s.add("initech", "lost-policy.example", api.ModeCNAME)
 	s.customers.set("policy", []api.Record{{Type: "TXT", Name: "_dmarc.lost-policy.example", Value: "v=DMARC1; p=none"}})
+	// A check offers a DMARC record to this customer, who adds it among the last changes.
+	s.add("initech", "offered.example", api.ModeCNAME)
 	s.claim("initech", "halfway.example", api.ModeCNAME)
 	halfway, err := s.client.GetDomain(s.t.Context(), "halfway.example")
 	must(s.t, err)
@@ -296,6 +302,7 @@ func (s *history) makeLastChanges() {
 	s.do("PATCH /v1/nameservers/silent?force=true", `{"addresses": ["203.0.113.55"], "serves_delegated_zones": false}`)
 	s.do("POST /v1/webhooks", `{"url": "https://platform.example/fails", "note": "fails"}`)
 	s.do("PATCH /v1/tenants/paused", `{"suspended": true}`)
+	s.do("PATCH /v1/tenants/unpaid", `{"suspended": true, "as_application": true}`)
 	s.do("DELETE /v1/domains/deleted.example", "")
 	s.do("DELETE /v1/domains/send.deleted-zone.example", "")
 	s.do("DELETE /v1/domains/restored.example", "")
@@ -305,12 +312,16 @@ func (s *history) makeLastChanges() {
 	s.claim("acme", "switching.example", api.ModeDelegated)
 	s.publish("/v1/domains/broken.example", api.PurposeBounce, api.PurposeTracking)
 	s.customers.set("policy", nil)
+	s.customers.set("offer", []api.Record{{Type: "TXT", Name: "_dmarc.offered.example", Value: "v=DMARC1; p=none"}})
 	s.addDMARCReport(filepath.Base(path("acme", "acme.example")))
 	s.propose(accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: s.node.Now().Add(time.Hour).Unix()}})
 	for range 2 {
-		s.verify("broken.example", "lost-policy.example", "halfway.example")
+		s.verify("broken.example", "lost-policy.example", "halfway.example", "offered.example")
 		s.pass(5 * time.Minute)
 	}
+
+	link := jsonAt(s.do("POST /v1/domains/offered.example/setup-links", "{}"), "secret")
+	s.questions = append(s.questions, fmt.Sprintf("api %s GET /v1/setup dmarc_record name,type,value,status", link))
 
 	canceled := s.do("POST /v1/rotations", `{"tenant": "initech", "reason": "was canceled"}`)
 	s.do("POST /v1/rotations/"+jsonAt(canceled, "id").(string)+"/cancel", "")

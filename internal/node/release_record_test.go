@@ -103,6 +103,7 @@ func checkCoverage(t *testing.T, exchanges []exchange) {
 		stage="standby" stage="active" stage="retired" imported=true leaked=true pasted=true p="
 		algorithm="rsa" algorithm="ed25519" emergency=true canceled=true skipped_domains= dmarc_results.failed_messages=
 		state="serving" state="marked_down" state="pending" state="failing" state="disabled"
+		suspended_by_admin=true "*.accounts.example" name="_dmarc.offered.example"
 		action="send" action="fallback" action="reject"`) {
 		if !strings.Contains(all.String(), want) {
 			t.Errorf("no answer contains %s", want)
@@ -288,6 +289,7 @@ func recordAgent(t *testing.T, out, token string) {
 	}
 	ask("/v1/dkim/acme.example?tenant=acme")
 	ask("/v1/dkim/acme-shop.example")
+	ask("/v1/dkim/shop.accounts.example") // is below a wildcard
 	must(t, server.Close())
 	ask("/v1/dkim/globex.example?tenant=globex") // was only prefetched
 	stop()
