@@ -290,6 +290,18 @@ func (tc *testCluster) getDomainIDWithRetry(ctx context.Context, n *node, name s
 	return retryRead(ctx, "the domain "+name, func() (string, error) { return tc.getDomainID(ctx, n, name) })
 }
 
+// hasAppliedDomain reports whether n's own copy of the state has the named domain. It needs no quorum.
+// Without one, a node answers 503 instead of 404, because another node may have the domain.
+func (tc *testCluster) hasAppliedDomain(ctx context.Context, n *node, name string) (bool, error) {
+	return retryRead(ctx, "the domain "+name, func() (bool, error) {
+		id, err := tc.getDomainID(ctx, n, name)
+		if err != nil && strings.Contains(err.Error(), "In its copy: ") {
+			return false, nil
+		}
+		return id != "", err
+	})
+}
+
 func parseDomainID(r *response) string {
 	var d struct {
 		ID string `json:"id"`

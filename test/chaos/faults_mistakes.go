@@ -239,9 +239,9 @@ func (t *trial) rollBackDisks(ctx context.Context) error {
 	}
 	for name := range t.destroyed {
 		for _, n := range intact {
-			if id, err := t.getDomainIDWithRetry(ctx, n, name); err != nil {
+			if isApplied, err := t.hasAppliedDomain(ctx, n, name); err != nil {
 				return err
-			} else if id != "" {
+			} else if isApplied {
 				delete(t.destroyed, name)
 			}
 		}
