@@ -237,6 +237,9 @@ func (sim *simulation) checkKeySwitch(old, d *Domain, c Command) {
 	if needsPartial {
 		sim.counts["lastResorts"]++
 	}
+	if !old.Rings[0].Used {
+		sim.noteNodesWithRevokedKey(d, k)
+	}
 	if _, startedPending := sim.nsecTTLs[d.ID]; startedPending && sim.firstActivationIndex[d.ID] == 0 {
 		sim.checkFirstActivation(d, s, c)
 	}
@@ -244,6 +247,20 @@ func (sim *simulation) checkKeySwitch(old, d *Domain, c Command) {
 		if !v.leadsTo(s) || v.value == customerRecordPartial && !needsPartial {
 			sim.t.Fatalf("%s: %T switched to %s, where caches may have %s for another %d s",
 				d.Name, c, s.Selector, v.value, v.expiresAt-sim.trueTime)
+		}
+	}
+}
+
+// noteNodesWithRevokedKey counts a node as late for k, the first key of d to sign, if it still has
+// an earlier key that was reported as stolen and has been revoked. Even a stale node serves such a
+// key, which is a limit that docs/reference/guarantees.md lists.
+func (sim *simulation) noteNodesWithRevokedKey(d *Domain, k *simKey) {
+	for _, n := range sim.nodes {
+		old, _ := sim.stateAt(n.durableIndex).Domain(d.ID)
+		for s := range old.Slots() {
+			if sim.keys[s.Key.Payload].stolen && d.slotWithKey(s.Key.Payload) == nil {
+				k.lateServers[n.id] = true
+			}
 		}
 	}
 }
@@ -349,6 +366,9 @@ func initialSecondaryCommands() (list []Command) {
 
 func (sim *simulation) initSecondaries() {
 	for i, name := range simSecondaryNames {
+		if _, exists := sim.latestState().PlatformConfig().Secondary(name); !exists {
+			continue
+		}
 		s := &simSecondary{name: name, simNode: simNode{id: 101 + i, up: true, appliedIndex: sim.latestState().Index()}}
 		s.clearCache()
 		sim.secondaries = append(sim.secondaries, s)
@@ -372,6 +392,9 @@ func (sim *simulation) allServers() (all []*simNode) {
 
 // disturbRandomSecondary applies a random fault or operator action to a random secondary.
 func (sim *simulation) disturbRandomSecondary() {
+	if len(sim.secondaries) == 0 {
+		return
+	}
 	s := sim.secondaries[rapid.IntRange(0, len(sim.secondaries)-1).Draw(sim.t, "secondary")]
 	config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
 	switch action := rapid.IntRange(0, 59).Draw(sim.t, "secondary action"); {

@@ -7,7 +7,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/miekg/dns"
 	"pgregory.net/rapid"
 
 	"authd/internal/testenv"
@@ -21,7 +23,7 @@ import (
 //   - A leader that can reach a majority proposes the steps that are due by its clock.
 //   - A signer reads each active key at the last moment, and uses it until the lease ends.
 //   - Behind each node, a worst-case resolver queries continuously, caches every answer for twice
-//     its TTL, and may return any answer that has not expired.
+//     its TTL, and may return any answer that has not expired. After SERVFAIL, it asks another node.
 //
 // The customers' DNS is modeled by [simCustomerRecord], and secondaries by [simSecondary].
 const (
@@ -30,6 +32,7 @@ const (
 	numSimPendingDomains   = 2
 	simStepsPerRun         = 200
 	maxAccurateClockOffset = 12 // largest offset of a leader's time, in seconds
+	simStaleAfter          = 10 // seconds after which a node that lacks an entry is stale
 
 	// These are the documented promises, in seconds, less what two leaders' clocks can differ by.
 	simSkew    = 2 * maxAccurateClockOffset
@@ -46,9 +49,14 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 		defer checks.Set(checks.String())
 		checks.Set("500")
 	}
-	initial := newInitialSimState(t)
+	// A domain's first key waits less for the nodes if there is no secondary.
+	alone, withSecondaries := newInitialSimState(t), newInitialSimState(t, initialSecondaryCommands()...)
 	total := map[string]int{}
 	rapid.Check(t, func(t *rapid.T) {
+		initial := withSecondaries
+		if rapid.IntRange(0, 2).Draw(t, "secondaries") == 2 {
+			initial = alone
+		}
 		sim := newSimulation(t, initial)
 		sim.counts = total
 		for range simStepsPerRun {
@@ -59,7 +67,7 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 	// Each case must occur once in the given number of steps.
 	for name, steps := range map[string]int{
 		"keySwitches": 100, "emergencies": 100, "revokedKeys": 200, "drainedKeys": 1000, "firstActivations": 1000,
-		"cacheChecks": 1, "verifiableSignatures": 1, "excusedFailures": 5000, "clockJumps": 200,
+		"cacheChecks": 1, "verifiableSignatures": 1, "excusedFailures": 5000, "serverFailures": 1000, "clockJumps": 200,
 		"transfers": 5, "stops": 200, "markDowns": 2000, "removals": 2000, "nsListings": 2000, "lastResorts": 2000,
 	} {
 		if total[name]*steps < total["steps"] {
@@ -98,7 +106,7 @@ type simKey struct {
 	verifyUntil    int64 // when its last possible message has been delivered; 0 if it never signed
 	stolen         bool  // an operator has reported it, so its mail may fail
 	// These define the one exception: a server that lacked the key after five minutes may deny it, if
-	// the key became active when no good key was.
+	// the key became active when no good key was. See also noteNodesWithRevokedKey.
 	lateServers map[int]bool
 	wasUrgent   bool
 }
@@ -127,8 +135,8 @@ type staleAnswer struct {
 	expiresAt int64
 }
 
-// newInitialSimState returns the state with which every simulation starts.
-func newInitialSimState(t *testing.T) State {
+// newInitialSimState returns a state with the simulation's domains, after the given commands.
+func newInitialSimState(t *testing.T, commands ...Command) State {
 	f := newFixture(t)
 	for i := range numSimDomains {
 		mode := zone.ModeDelegated
@@ -148,7 +156,7 @@ func newInitialSimState(t *testing.T) State {
 			},
 		})
 	}
-	for _, c := range initialSecondaryCommands() {
+	for _, c := range commands {
 		f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: c}})
 	}
 	return f.st
@@ -698,7 +706,10 @@ func (sim *simulation) checkVerifiable(n *simNode, name dnsdata.Name, payload st
 	}
 	sim.counts["cacheChecks"]++
 	if n.up && !strings.Contains(r.value, payload) {
-		return fmt.Errorf("server %d answers %.40q", n.id, r.value)
+		if !sim.failsAsStale(n, name) {
+			return fmt.Errorf("server %d answers %.40q", n.id, r.value)
+		}
+		sim.counts["serverFailures"]++
 	}
 	for _, a := range r.unexpiredOldAnswers {
 		if a.expiresAt > sim.trueTime && !strings.Contains(a.value, payload) {
@@ -707,6 +718,26 @@ func (sim *simulation) checkVerifiable(n *simNode, name dnsdata.Name, payload st
 		}
 	}
 	return nil
+}
+
+// failsAsStale reports whether server n is stale, and answers SERVFAIL for the key at name. It asks
+// a real index, because [State.staleAfter] must agree with package zone about those answers.
+//
+// A secondary is never stale. A node's lag is measured by the times in the log, so the model omits
+// a new leader whose clock is over ten seconds ahead, and which activates a first key that early.
+func (sim *simulation) failsAsStale(n *simNode, name dnsdata.Name) bool {
+	latest := sim.latestState()
+	if !slices.Contains(sim.nodes, n) || n.appliedIndex == latest.Index() {
+		return false
+	}
+	if lag := latest.KeyTime() - sim.stateAt(n.appliedIndex+1).KeyTime(); lag <= simStaleAfter {
+		return false
+	}
+	index := sim.stateAt(n.appliedIndex).BuildDNSIndex()
+	index.SetStaleAt(time.Time{})
+	responder := zone.NewResponder(index, "")
+	responder.BeginBatch(time.Unix(sim.trueTime, 0))
+	return queryResponder(sim.t, responder, name, dnsdata.TypeTXT).Rcode == dns.RcodeServerFailure
 }
 
 // compactLog drops the states that no node or secondary can serve any more.
