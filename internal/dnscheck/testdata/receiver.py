@@ -10,7 +10,8 @@ import spf
 resolver = dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
 resolver.nameservers = [sys.argv[1]]
 resolver.use_edns(0, 0, 1232)
-resolver.timeout = resolver.lifetime = 60
+# On a busy machine, Unbound drops a reply that has taken over two seconds, so queries are repeated.
+resolver.timeout, resolver.lifetime = 3, 60
 
 
 def lookup_key(name, timeout=None):
