@@ -138,7 +138,7 @@ const (
 const purgeAsApp = "app-purge"
 
 // liftAsApp is the method of an application's attempt to lift a suspension that an admin has just
-// begun. It counts as accepted if the cluster refuses it, as it does from storage version 7 on.
+// begun. It counts as accepted if the cluster refuses it.
 const liftAsApp = "app-lift"
 
 // randomRequests has a request for each kind of change. Add one that reaches each new rule.

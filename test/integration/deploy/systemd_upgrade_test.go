@@ -85,7 +85,7 @@ func (u *upgradeLab) roll(commands []string) {
 }
 
 // checkUpgraded checks that nothing was lost, and that the customers, the old agent, the secondary
-// and the backup job work as they are. It then upgrades the agent, and Postfix's settings.
+// and the backup job work as they are. It then upgrades the agent.
 func (u *upgradeLab) checkUpgraded() {
 	for _, address := range u.nodes {
 		u.shell(address, fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
@@ -114,7 +114,7 @@ func (u *upgradeLab) checkUpgraded() {
 
 	u.runAgentCommands(u.agentUpgradeCommands())
 	u.waitOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns-agent"))
-	u.shell(mailMachine, "authd agent connect; authd agent check")
+	u.shell(mailMachine, "authd agent check")
 	u.checkCustomers()
 	u.checkMessage(machine1, u.guide.check)
 	u.waitOnMachine(`status=$(authd status -o json) || true; echo "$status"; [[ $status != *'"critical"'* ]]`)

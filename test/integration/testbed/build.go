@@ -82,7 +82,7 @@ func tieTestCacheToSources(t testing.TB) {
 
 // PreviousRelease is the last minor release, beside which this one must run, and previousCommit is
 // its commit. The file .ci/programs.mk reads this line too.
-const PreviousRelease, previousCommit = "v0.19.0", "fc7ea2283"
+const PreviousRelease, previousCommit = "v0.20.0", "735d16d81"
 
 // PreviousSource copies the source of [PreviousRelease] from the git history, and returns its
 // directory. Only slow tests may call it, because the quick ones must work without that history.
