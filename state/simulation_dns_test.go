@@ -238,6 +238,7 @@ func (sim *simulation) checkKeySwitch(old, d *Domain, c Command) {
 		sim.counts["lastResorts"]++
 	}
 	if !old.Rings[0].Used {
+		k.isFirst = true
 		sim.noteNodesWithRevokedKey(d, k)
 	}
 	if _, startedPending := sim.nsecTTLs[d.ID]; startedPending && sim.firstActivationIndex[d.ID] == 0 {
@@ -427,7 +428,7 @@ func (sim *simulation) disturbRandomSecondary() {
 // stop stops the secondary. Its answers stay cached for their TTL.
 func (s *simSecondary) stop(now int64) {
 	for _, r := range s.resolverCache {
-		r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, staleAnswer{r.value, now + r.ttl})
+		r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, oldAnswer{r.value, now + r.ttl})
 	}
 	s.up, s.cacheSources = false, map[ID]zone.Answers{}
 }
@@ -438,13 +439,13 @@ func (s *simSecondary) startEmpty(sim *simulation) {
 	s.up = true
 	s.transfersStalled = false
 	s.appliedIndex = sim.leader.appliedIndex
-	staleAnswers := make(map[dnsdata.Name][]staleAnswer) // cached before it stopped
+	oldAnswers := make(map[dnsdata.Name][]oldAnswer) // cached before it stopped
 	for name, r := range s.resolverCache {
-		staleAnswers[name] = r.unexpiredOldAnswers
+		oldAnswers[name] = r.unexpiredOldAnswers
 	}
 	sim.fillSecondaryCache(s)
 	for name, r := range s.resolverCache {
-		r.unexpiredOldAnswers = staleAnswers[name]
+		r.unexpiredOldAnswers = oldAnswers[name]
 	}
 }
 

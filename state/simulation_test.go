@@ -50,12 +50,13 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 		checks.Set("500")
 	}
 	// A domain's first key waits less for the nodes if there is no secondary.
-	alone, withSecondaries := newInitialSimState(t), newInitialSimState(t, initialSecondaryCommands()...)
+	withoutSecondaries := newInitialSimState(t)
+	withSecondaries := newInitialSimState(t, initialSecondaryCommands()...)
 	total := map[string]int{}
 	rapid.Check(t, func(t *rapid.T) {
 		initial := withSecondaries
 		if rapid.IntRange(0, 2).Draw(t, "secondaries") == 2 {
-			initial = alone
+			initial = withoutSecondaries
 		}
 		sim := newSimulation(t, initial)
 		sim.counts = total
@@ -67,7 +68,7 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 	// Each case must occur once in the given number of steps.
 	for name, steps := range map[string]int{
 		"keySwitches": 100, "emergencies": 100, "revokedKeys": 200, "drainedKeys": 1000, "firstActivations": 1000,
-		"cacheChecks": 1, "verifiableSignatures": 1, "excusedFailures": 5000, "serverFailures": 1000, "clockJumps": 200,
+		"cacheChecks": 1, "verifiableSignatures": 1, "excusedFailures": 5000, "servfails": 1000, "clockJumps": 200,
 		"transfers": 5, "stops": 200, "markDowns": 2000, "removals": 2000, "nsListings": 2000, "lastResorts": 2000,
 	} {
 		if total[name]*steps < total["steps"] {
@@ -105,8 +106,9 @@ type simKey struct {
 	publishedIndex uint64
 	verifyUntil    int64 // when its last possible message has been delivered; 0 if it never signed
 	stolen         bool  // an operator has reported it, so its mail may fail
-	// These define the one exception: a server that lacked the key after five minutes may deny it, if
-	// the key became active when no good key was. See also noteNodesWithRevokedKey.
+	isFirst        bool  // it was the domain's first key to sign, so a stale node may answer SERVFAIL
+	// A late server may deny the key, if the key became active when no good key was. A server is late
+	// if it lacked the key after five minutes, or if it had a revoked key when a first key began to sign.
 	lateServers map[int]bool
 	wasUrgent   bool
 }
@@ -127,10 +129,10 @@ type simNode struct {
 type resolverCacheEntry struct {
 	value               string
 	ttl                 int64
-	unexpiredOldAnswers []staleAnswer
+	unexpiredOldAnswers []oldAnswer
 }
 
-type staleAnswer struct {
+type oldAnswer struct {
 	value     string
 	expiresAt int64
 }
@@ -230,7 +232,7 @@ func (sim *simulation) addNode() {
 	n.appliedIndex = sim.latestState().Index()
 	n.durableIndex = sim.latestState().Index()
 	sim.nodes = append(sim.nodes, n)
-	// The node has never answered before, so its cache has no stale answers.
+	// The node has never answered before, so its cache has no old answers.
 	for d := range sim.latestState().Domains(ID{}) {
 		sim.fillResolverCache(n, sim.latestState(), d)
 	}
@@ -292,7 +294,7 @@ func (sim *simulation) advanceTime() {
 	}
 	for _, n := range sim.allServers() {
 		for _, r := range n.resolverCache {
-			r.unexpiredOldAnswers = slices.DeleteFunc(r.unexpiredOldAnswers, func(a staleAnswer) bool {
+			r.unexpiredOldAnswers = slices.DeleteFunc(r.unexpiredOldAnswers, func(a oldAnswer) bool {
 				return a.expiresAt < before
 			})
 		}
@@ -323,7 +325,7 @@ func (sim *simulation) crashNode() {
 		return
 	}
 	for _, r := range n.resolverCache {
-		r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, staleAnswer{r.value, sim.trueTime + r.ttl})
+		r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, oldAnswer{r.value, sim.trueTime + r.ttl})
 	}
 	n.up, n.appliedIndex = false, n.durableIndex
 	n.cacheSources = map[ID]zone.Answers{}
@@ -596,7 +598,7 @@ func (sim *simulation) fillResolverCache(n *simNode, st State, d *Domain) {
 			n.resolverCache[name] = r
 		}
 		if r.value != current.value || r.ttl != current.ttl {
-			r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, staleAnswer{r.value, sim.trueTime + r.ttl})
+			r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, oldAnswer{r.value, sim.trueTime + r.ttl})
 			r.value, r.ttl = current.value, current.ttl
 		}
 	}
@@ -686,7 +688,7 @@ func (sim *simulation) checkSignature(k *simKey, payload string) {
 		}
 	}
 	for _, n := range servers {
-		switch err := sim.checkVerifiable(n, k.name, payload); {
+		switch err := sim.checkVerifiable(n, k, payload); {
 		case err == nil:
 		case k.wasUrgent && k.lateServers[n.id]:
 			sim.counts["excusedFailures"]++
@@ -698,18 +700,18 @@ func (sim *simulation) checkSignature(k *simKey, payload string) {
 }
 
 // checkVerifiable returns an error if a receiver behind server n may fail to verify a signature
-// made with the key whose record is payload.
-func (sim *simulation) checkVerifiable(n *simNode, name dnsdata.Name, payload string) error {
-	r := n.resolverCache[name]
+// made with k, whose record is payload.
+func (sim *simulation) checkVerifiable(n *simNode, k *simKey, payload string) error {
+	r := n.resolverCache[k.name]
 	if r == nil {
 		return fmt.Errorf("the cache behind server %d has no entry for the name", n.id)
 	}
 	sim.counts["cacheChecks"]++
 	if n.up && !strings.Contains(r.value, payload) {
-		if !sim.failsAsStale(n, name) {
+		if !k.isFirst || !sim.failsAsStale(n, k.name) {
 			return fmt.Errorf("server %d answers %.40q", n.id, r.value)
 		}
-		sim.counts["serverFailures"]++
+		sim.counts["servfails"]++
 	}
 	for _, a := range r.unexpiredOldAnswers {
 		if a.expiresAt > sim.trueTime && !strings.Contains(a.value, payload) {
@@ -723,8 +725,9 @@ func (sim *simulation) checkVerifiable(n *simNode, name dnsdata.Name, payload st
 // failsAsStale reports whether server n is stale, and answers SERVFAIL for the key at name. It asks
 // a real index, because [State.staleAfter] must agree with package zone about those answers.
 //
-// A secondary is never stale. A node's lag is measured by the times in the log, so the model omits
-// a new leader whose clock is over ten seconds ahead, and which activates a first key that early.
+// A secondary is never stale. The model measures a node's lag by the times in the log. It therefore
+// omits one case: a new leader whose clock is over ten seconds ahead can activate a first key before
+// a real node would be stale.
 func (sim *simulation) failsAsStale(n *simNode, name dnsdata.Name) bool {
 	latest := sim.latestState()
 	if !slices.Contains(sim.nodes, n) || n.appliedIndex == latest.Index() {

@@ -10,7 +10,7 @@ import spf
 resolver = dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
 resolver.nameservers = [sys.argv[1]]
 resolver.use_edns(0, 0, 1232)
-# On a busy machine, Unbound drops a reply that has taken over two seconds, so queries are repeated.
+# Unbound drops a reply that is slow, as on a busy machine, so we repeat each query until it answers.
 resolver.timeout, resolver.lifetime = 3, 60
 
 
